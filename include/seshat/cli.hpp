@@ -34,6 +34,7 @@
 #include "seshat/cli/backup.hpp"
 #include "seshat/cli/backup_schedule.hpp"
 #include "seshat/cli/client.hpp"
+#include "seshat/cli/copies.hpp"
 #include "seshat/cli/doctor.hpp"
 #include "seshat/cli/import.hpp"
 #include "seshat/cli/pages.hpp"
@@ -720,7 +721,7 @@ inline int print_generated_file(const Arguments& arguments, std::ostream& out, s
   return kBadUsage;
 }
 
-// Runs a subcommand that works on local files: `doctor`, `archive` or `recover`.
+// Runs a subcommand that works on local files, such as `doctor` or `recover`.
 inline int run_local_subcommand(const Subcommand& subcommand, Arguments arguments,
                                 const Environment& environment, std::ostream& out,
                                 std::ostream& err) {
@@ -734,7 +735,8 @@ inline int run_local_subcommand(const Subcommand& subcommand, Arguments argument
   }
   if (subcommand.name == "doctor") return run_doctor(arguments, environment, out);
   if (subcommand.name == "archive") return run_archive(std::move(arguments), environment, out, err);
-  return run_recover(std::move(arguments), environment, out, err);
+  if (subcommand.name == "recover") return run_recover(std::move(arguments), environment, out, err);
+  return run_relocate_or_fork(subcommand.name, std::move(arguments), environment, out, err);
 }
 
 inline int print_unknown_subcommand(std::ostream& err, std::string_view name) {

@@ -266,7 +266,8 @@ class Node final : public LocalNode, private LeadershipObserver {
        [this](NodeId peer) { return network_ ? network_->delivered_bytes(peer) : 0; }}};
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
-  HistoryGuard history_guard_{groups_.replicas(), cluster_member_.membership(), *storage_, logger_};
+  HistoryGuard history_guard_{groups_.replicas(), cluster_member_.membership(),
+                              std::bind_front(&Storage::set_term_starts, storage_.get()), logger_};
   // Passes events from other threads to the event loop.
   NodeEventInbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_member_,
                          *snapshot_exchange_, request_forwarder_, pubsub_relay_,
@@ -463,7 +464,8 @@ inline void Node::tick() {
   request_forwarder_.tick();
   pubsub_relay_.tick();
   const Membership& membership = cluster_member_.membership();
-  if (sql_group_)
+  // A new fork must not write to the WAL archive under the name of the original.
+  if (sql_group_ && !membership.is_record_inherited())
     sql_group_->update_cluster_view(membership.desired_configuration(), membership.record(),
                                     storage_->disk_low());
   client_store_.backup_source().tick();

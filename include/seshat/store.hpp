@@ -128,12 +128,11 @@ class Store final : public Storage {
   [[nodiscard]] bool is_new_node() const override {
     return is_new_node_.load(std::memory_order_relaxed);
   }
-  // Records whether this node creates or joins a cluster. Call this function before start(). Blocks
-  // until the record is durable, and returns an Error if it can't be written.
-  [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override {
-    if (origin == identity_.origin) return {};
-    identity_.origin = origin;
-    return database_.persist_node_origin(origin);
+  // Replaces identity(). Blocks until the record is durable, and returns an Error if it can't be
+  // written.
+  [[nodiscard]] Result<void> record_identity(const NodeIdentity& identity) override {
+    if (identity == identity_) return {};
+    return database_.persist_identity(identity_ = identity);
   }
   // Queues a durable write of the cluster's initial members and initial number of shards.
   void set_bootstrap_config(NodeOrigin origin, std::uint32_t shard_count) override {

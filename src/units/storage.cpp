@@ -7,4 +7,5 @@ namespace seshat {
 template Result<std::unique_ptr<Storage>> open_storage<>(const Config&);
 template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
 template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
+template Result<void> rewrite_identity<>(const std::string&, const NodeIdentity&);
 }  // namespace seshat

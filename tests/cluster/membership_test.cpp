@@ -354,6 +354,8 @@ TEST_CASE("a joining node with a used id or with data of another cluster is refu
   stranger.join(2, 1);
   REQUIRE(stranger.has_members({1, 2}));
   stranger.kill(2);
+  cluster.set_settings(
+      3, {{"node.id", "2"}, {"node.advertise_addr", '"' + stranger.peer_addr(2) + '"'}});
   cluster.wipe(3);
   std::filesystem::copy(stranger.data_dir(2), cluster.data_dir(3),
                         std::filesystem::copy_options::recursive);

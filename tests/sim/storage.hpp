@@ -60,7 +60,7 @@ class SimulatedStorage final : public Storage {
 
   [[nodiscard]] const NodeIdentity& identity() const override { return identity_; }
   [[nodiscard]] bool is_new_node() const override { return is_new_; }
-  [[nodiscard]] Result<void> record_origin(const NodeOrigin& origin) override;
+  [[nodiscard]] Result<void> record_identity(const NodeIdentity& identity) override;
   void set_bootstrap_config(NodeOrigin origin, std::uint32_t shards) override {
     identity_.origin = std::move(origin);
     identity_.shard_count = shards;
@@ -252,9 +252,9 @@ inline void SimulatedStorage::write_identity() {
   disk_.sync(disk_.last_write());
 }
 
-inline Result<void> SimulatedStorage::record_origin(const NodeOrigin& origin) {
-  if (identity_.origin == origin) return {};
-  identity_.origin = origin;
+inline Result<void> SimulatedStorage::record_identity(const NodeIdentity& identity) {
+  if (identity_ == identity) return {};
+  identity_ = identity;
   write_identity();
   return {};
 }

@@ -24,6 +24,7 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/table.hpp"
+#include "seshat/cluster/copies.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -229,6 +230,9 @@ struct PortProbeResult {
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
+  if (const auto reason =
+          why_directory_may_be_copy(identity, node_summary->membership, config.node))
+    findings.push_back({Severity::kProblem, *reason, std::string(kCopyAdvice)});
   for (Finding& finding : check_data_version(identity.last_writer_version)) {
     findings.push_back(std::move(finding));
   }

@@ -168,18 +168,19 @@ inline std::string recovery_risks_text(const StoppedNodeSummary& node) {
 
 namespace detail {
 
-// Returns the data directory that the arguments name. Prints an error and returns nullopt if the
-// arguments are invalid or contain no directory.
-inline std::optional<std::string> data_dir_from_arguments(const Arguments& arguments,
-                                                          const Environment& environment,
-                                                          std::ostream& err) {
+// Returns the settings in the arguments of `subcommand`. Prints an error and returns nullopt if the
+// arguments are invalid or name no data directory.
+inline std::optional<Config> config_with_data_dir(std::string_view subcommand,
+                                                  const Arguments& arguments,
+                                                  const Environment& environment,
+                                                  std::ostream& err) {
   const ConfigLoadResult config_result = load_config(arguments, environment);
   for (const ConfigDiagnostic& problem : config_result.problems)
-    err << "seshat recover: " << problem.text() << "\n";
+    err << "seshat " << subcommand << ": " << problem.text() << "\n";
   if (!config_result.problems.empty()) return std::nullopt;
-  if (config_result.setting_locations.contains("node.data_dir"))
-    return config_result.config.node.data_dir;
-  err << "seshat recover: which data directory? Use --data-dir DIR, or --config FILE\n";
+  if (config_result.setting_locations.contains("node.data_dir")) return config_result.config;
+  err << "seshat " << subcommand
+      << ": which data directory? Use --data-dir DIR, or --config FILE\n";
   return std::nullopt;
 }
 
@@ -262,12 +263,13 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
   const bool is_confirmed = std::erase(arguments, "--yes") != 0;
   const bool force = std::erase(arguments, "--force") != 0;
   const bool recovers_only_shards = std::erase(arguments, "--shards") != 0;
-  const std::optional<std::string> data_dir =
-      detail::data_dir_from_arguments(arguments, environment, err);
-  if (!data_dir) return kBadUsage;
-  if (recovers_only_shards) return detail::run_recover_shards(*data_dir, is_confirmed, out, err);
+  const std::optional<Config> config =
+      detail::config_with_data_dir("recover", arguments, environment, err);
+  if (!config) return kBadUsage;
+  const std::string& data_dir = config->node.data_dir;
+  if (recovers_only_shards) return detail::run_recover_shards(data_dir, is_confirmed, out, err);
   if (const std::optional<int> exit_code =
-          detail::print_and_check_recovery_plan(*data_dir, force, out, err))
+          detail::print_and_check_recovery_plan(data_dir, force, out, err))
     return *exit_code;
   if (!is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
@@ -275,14 +277,12 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
     return kRefused;
   }
   out.flush();
-  const Result<StoppedNodeSummary> node =
-      recover_stopped_node(*data_dir, RecoveryMode::kNewCluster);
+  const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kNewCluster);
   if (!node) {
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;
   }
-  if (const Result<void> chown_result = backup::chown_to_directory_owner(*data_dir);
-      !chown_result) {
+  if (const Result<void> chown_result = backup::chown_to_directory_owner(data_dir); !chown_result) {
     err << "seshat recover: " << chown_result.error().text << "\n";
     return kRefused;
   }

@@ -211,6 +211,32 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "The exit code is 0 if the directory is ready to be started, 1 if nothing was changed\n"
          "(also without --yes), and 2 for wrong usage."},
+    {.name = "relocate",
+     .resp_command = "",
+     .takes_yes_flag = true,
+     .summary = "let a node that has moved start under its new address",
+     .details =
+         "A node refuses to start if its node.advertise_addr has changed, because its directory\n"
+         "could be a copy. Stop the node, move its data, and run this with its new settings:\n"
+         "\n"
+         "  seshat relocate --config FILE --yes\n"
+         "\n"
+         "The other nodes learn the address when it starts, and refuse the old directory.\n"
+         "A new IP address behind the same name needs no command."},
+    {.name = "fork",
+     .resp_command = "",
+     .takes_force_flag = true,
+     .takes_yes_flag = true,
+     .summary = "make a new cluster from copies of the data directories",
+     .details =
+         "List the copies in cluster.initial_members, with their old ids and new addresses.\n"
+         "Then run this once for each copy, with its settings, and start them all:\n"
+         "\n"
+         "  seshat fork --config FILE --yes\n"
+         "\n"
+         "The new cluster has the keys, users and SQL databases of the newest copy. It never\n"
+         "contacts the original, and leaves its backups and its WAL archive alone.\n"
+         "--force allows the addresses of the original, for copies in a network of their own."},
     {.name = "backup",
      .resp_command = "SESHAT.BACKUP",
      .argument_placeholder = "FILE",
@@ -466,7 +492,8 @@ inline void append_option_help(std::string& out, std::string_view option,
   if (subcommand.takes_force_flag) usage += " [--force]";
   if (subcommand.takes_all_flag) usage += " [--all]";
   if (subcommand.takes_shard_flag) usage += " [--shard NUMBER]";
-  if (subcommand.takes_yes_flag) usage += " [--shards] [--yes]";
+  if (subcommand.name == "recover") usage += " [--shards]";
+  if (subcommand.takes_yes_flag) usage += " [--yes]";
   if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
   return usage + (subcommand.resp_command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
 }

@@ -476,7 +476,10 @@ inline void ClusterChangeCoordinator::handle_peer_request(const CallRequest& req
   if (can_compare_cluster_ids && request.cluster_id != cluster_id) {
     return on_reply({CallStatus::kWrongCluster, "the request came from another cluster"});
   }
-  if (!request.admin) return on_reply({CallStatus::kRefused, "the request contains no action"});
+  if (!request.admin)
+    return on_reply({.status = CallStatus::kRefused,
+                     .reason = "the request contains no action",
+                     .hello = membership_.self()});
   if (membership_.member_state(request.from).value_or(MemberState::kRemoved) ==
       MemberState::kRemoved) {
     return on_reply({CallStatus::kRefused, "the request did not come from a member"});

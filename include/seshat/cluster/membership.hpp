@@ -33,6 +33,7 @@
 #include <string>
 #include <utility>
 
+#include "seshat/cluster/copies.hpp"
 #include "seshat/cluster/origin.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -46,6 +47,7 @@ class Membership {
   // This node's handshake message, plus whether the node started with neither a log nor a vote.
   struct LocalNodeInfo : Hello {
     bool started_empty = false;
+    std::map<NodeId, std::string> fork_addrs = {};  // see NodeIdentity
   };
 
   // Creates the membership state of the node `self`. `initial_member_addrs` is
@@ -67,12 +69,8 @@ class Membership {
   // short form ("a"), which peers may be unable to resolve. Call this function if the current
   // address was guessed from the host name.
   void keep_own_fully_qualified_addr() {
-    const std::string recorded_addr_text = peer_addr(self_.node_id);
-    const std::optional<HostPort> recorded_addr = split_host_port(recorded_addr_text);
-    const std::optional<HostPort> current_addr = split_host_port(self_.addr);
-    if (recorded_addr && current_addr && recorded_addr->port == current_addr->port &&
-        recorded_addr->host.starts_with(current_addr->host + "."))
-      self_.addr = recorded_addr_text;
+    if (is_short_form_of(self_.addr, peer_addr(self_.node_id)))
+      self_.addr = peer_addr(self_.node_id);
   }
 
   // ---- handshakes
@@ -88,6 +86,18 @@ class Membership {
     return member != stored_membership_->members.end() &&
            member->second.state == MemberState::kRemoved &&
            member->second.incarnation == hello.incarnation;
+  }
+  // Returns whether `hello` comes from a directory that a member has left behind when it moved.
+  [[nodiscard]] bool is_from_before_relocation(const Hello& hello) const {
+    const auto is_later = [&](const auto& nodes) {
+      const auto known = nodes.find(hello.node_id);
+      return known != nodes.end() && known->second.incarnation == hello.incarnation &&
+             known->second.addr != hello.addr &&
+             known->second.relocated_at_ms > hello.relocated_at_ms;
+    };
+    return is_from_this_cluster(hello) &&
+           (is_later(peer_hellos_) ||
+            (stored_membership_ && is_later(stored_membership_->members)));
   }
   // Returns whether the data directory with the id `incarnation` is fenced: banned from the
   // cluster, because the recovery of a shard declared its node lost.
@@ -135,10 +145,31 @@ class Membership {
   }
 
   // ---- the system group
+  // Adopts a record from the system group. The log of a fork begins with records of the original
+  // cluster. The copies translate them, and nodes that join later skip them.
   void set_record(ClusterMembership record) {
     if (self_.cluster_id.empty()) self_.cluster_id = record.cluster_id;
-    stored_membership_ = std::move(record);
+    is_record_inherited_ = record.cluster_id != self_.cluster_id;
+    if (!is_record_inherited_) {
+      stored_membership_ = std::move(record);
+    } else if (!self_.fork_addrs.empty()) {
+      if (!stored_membership_) awaited_copies_ = self_.fork_addrs;
+      awaited_copies_.erase(self_.node_id);
+      stored_membership_ = forked_record(std::move(record), self_.cluster_id, self_.fork_addrs);
+    }
   }
+  // Returns whether a record of another cluster in this node's log can be explained by a fork.
+  [[nodiscard]] bool may_inherit_records() const {
+    return joins_existing_cluster_ || !self_.fork_addrs.empty();
+  }
+  // Returns whether this cluster is a fork that has not stored a record of its own yet.
+  [[nodiscard]] bool is_record_inherited() const { return is_record_inherited_; }
+  // Returns the nodes of a new fork whose status is missing. This node votes only when it has heard
+  // from all: the copies were made at different times, and the newest one must lead.
+  [[nodiscard]] const std::map<NodeId, std::string>& awaited_copies() const {
+    return awaited_copies_;
+  }
+  void on_peer_status(NodeId id) { awaited_copies_.erase(id); }
   [[nodiscard]] const std::optional<ClusterMembership>& record() const {
     return stored_membership_;
   }
@@ -257,7 +288,7 @@ class Membership {
     self_.bootstrap_settings_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
-  static void copy_from_hello(const Hello& hello, NodeInfo& info) {
+  void copy_from_hello(const Hello& hello, NodeInfo& info) const {
     info.incarnation = hello.incarnation;
     info.client_addr = hello.client_addr;
     info.client_tls_port = hello.client_tls_port;
@@ -266,6 +297,7 @@ class Membership {
     if (!hello.addr.empty()) info.addr = hello.addr;
     info.max_record_version = hello.max_record_version;
     info.capabilities = hello.capabilities;
+    if (cluster_version() >= ClusterVersion::k1_2) info.relocated_at_ms = hello.relocated_at_ms;
   }
   // Returns one attribute of node `id`, from its last handshake or else from the membership record.
   template <class Value>
@@ -344,6 +376,8 @@ class Membership {
   std::vector<std::uint64_t> fenced_incarnations_;
   // The cluster's member list, as stored in the system group; nullopt: not known yet.
   std::optional<ClusterMembership> stored_membership_;
+  bool is_record_inherited_ = false;
+  std::map<NodeId, std::string> awaited_copies_;
 };
 
 // =================================================================================================
@@ -380,6 +414,9 @@ inline std::optional<std::string> Membership::why_peer_is_refused(const Hello& h
            "those "
            "that had another number";
   }
+  if (is_from_before_relocation(hello))
+    return node_name + " has moved away from " + hello.addr +
+           ", so the directory there is an old copy";
   if (peer_has_newer_record(hello)) return std::nullopt;
   if (is_from_removed_member(hello)) {
     return node_name +
@@ -475,6 +512,8 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     if (info.incarnation != 0 && info.incarnation != hello.incarnation) continue;
     copy_from_hello(hello, info);
   }
+  // A fork gets its own folder in the WAL archive.
+  if (is_record_inherited_) next_record.sql_recovery_id = fnv1a(fresh_cluster_id) >> 32 | 1;
   if (stored_membership_ && next_record == *stored_membership_) return std::nullopt;
   ++next_record.membership_version;
   return next_record;
@@ -657,6 +696,7 @@ inline void Membership::on_join_accepted(const ClusterMembership& membership) {
 //   directory id.
 // - An initial member without data may vote unless a known peer has data or has refused it.
 inline bool Membership::may_vote(GroupId group, bool has_voted) const {
+  if (!awaited_copies_.empty()) return false;
   if (stored_membership_) {
     const auto member = stored_membership_->members.find(self_.node_id);
     if (member == stored_membership_->members.end()) return false;

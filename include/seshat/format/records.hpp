@@ -332,6 +332,7 @@ struct NodeInfo {
   std::uint16_t client_tls_port = 0;
   std::string http_addr = {};  // the address of the node's HTTP endpoint; empty: none or unknown
   std::string zone = {};       // the node's failure zone, such as a rack (setting node.zone)
+  std::uint64_t relocated_at_ms = 0;  // since 1.2: see NodeIdentity
 
   friend bool operator==(const NodeInfo&, const NodeInfo&) = default;
 };
@@ -348,8 +349,8 @@ struct ClusterMembership {
   std::uint64_t sql_bootstrap_node_incarnation = 0;
   // The next three fields were added in release 1.1.
   bool has_restored_sql = false;  // SQL data came from a backup; don't create a new database
-  // A random id that `seshat recover` changes, to signal that SQL commits may have been lost. It is
-  // 0 if the cluster was never recovered.
+  // A random id that `seshat recover` and `seshat fork` change, because they begin a new history of
+  // SQL commits. It is 0 in the first history.
   std::uint64_t sql_recovery_id = 0;
   std::uint64_t last_backup_at_ms = 0;  // Unix time of the last complete backup; 0: none
 
@@ -512,6 +513,11 @@ struct NodeIdentity {
   std::vector<GroupId> shards_to_recover = {};
   // The remaining fields were added in release 1.2.
   std::vector<TermStart> term_starts = {};  // the latest terms of each group, oldest first
+  // The peer address under which the directory may run (cluster/copies.hpp); empty: not recorded.
+  std::string addr = {};
+  std::uint64_t relocated_at_ms = 0;  // Unix time of the last `seshat relocate`; 0: never
+  bool is_copy = false;  // a peer has found that another directory has this node's identity
+  std::map<NodeId, std::string> fork_addrs = {};  // the peer addresses that `seshat fork` has set
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
@@ -543,6 +549,9 @@ struct Hello {
   std::uint32_t shard_count = 0;        // the number of shards; 0: the shard map is not known yet
   std::string zone = {};                // the sender's failure zone (setting node.zone)
   bool blocks_version_upgrade = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
+  // The next two fields were added in release 1.2 (cluster/copies.hpp).
+  std::uint64_t run_id = 0;           // random id of the sender's process
+  std::uint64_t relocated_at_ms = 0;  // see NodeIdentity
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);
@@ -557,6 +566,7 @@ struct HelloReply {
   std::string reason;              // why the stream was refused, and what to do
   Hello receiver_hello;            // the handshake of the answering node
   bool is_dialer_removed = false;  // refused because the dialing node was removed from the cluster
+  bool is_dialer_copy = false;  // since 1.2: refused because it runs on a copy of a member's data
 
   friend bool operator==(const HelloReply&, const HelloReply&) = default;
 };
@@ -889,6 +899,8 @@ struct CallReply {
   std::optional<ShardMap> shard_map = {};            // the shard map, for a joining node
   // The node's bootstrap state; set in the reply to an automatic JoinRequest.
   std::optional<InitialMemberReport> initial_member_report = {};
+  // Since 1.2: describes the answering node, if the request had no action.
+  std::optional<Hello> hello = {};
 
   friend bool operator==(const CallReply&, const CallReply&) = default;
 };

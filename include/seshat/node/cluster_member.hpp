@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/cluster_member.hpp - a node's cluster membership: the system group and handshakes.
+// seshat/node/cluster_member.hpp - a node's cluster membership: the system group, and joining.
 //
 //   cluster.join_addr ──> ClusterJoiner ──┐
 //   handshakes of peers ──────────────────┼──> Membership ──┬──> peers to dial, permission to vote
@@ -108,16 +108,11 @@ class ClusterMember final : public Group,
   // Logs which members have lost Raft log entries.
   void log_lost_entries() { lost_entries_logger_.log_losses_and_recoveries(replicas_); }
 
-  // Accepts or refuses a peer's handshake, and passes the reply to `send_reply`.
-  void answer_hello(const Hello& hello, const std::function<void(HelloReply)>& send_reply);
-  // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node does
-  // not accept the peer in return.
-  void on_peer_up(NodeId peer, const Hello& hello);
-  // Handles a peer's refusal of this node's handshake.
-  void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
+  // ---- peers; node/handshakes.hpp decides which of them are accepted
   // Handles a join or admin request from another node.
   void handle_rpc(const CallRequest& request, std::function<void(CallReply)> send_reply);
   void on_peer_status(NodeId peer, NodeStatus status) {
+    membership_.on_peer_status(peer);
     placement_.on_peer_status(peer, status);
     peer_statuses_.on_peer_status(peer, std::move(status), environment_.clock.now_ms());
   }
@@ -203,6 +198,8 @@ class ClusterMember final : public Group,
   [[nodiscard]] const Placement& placement() const { return placement_; }
 
  private:
+  friend class Handshakes;
+
   static constexpr std::string_view kJoinFailedMessage =
       "stopping: this node can't join the cluster";
   // Timeout for RPCs to other nodes: the timeout of ClusterChangeCoordinator plus a margin for the
@@ -316,18 +313,6 @@ class ClusterMember final : public Group,
              (report != nullptr && report->received_at_ms > silence_cutoff_ms);
     });
   }
-  void log_refused_peer(const Hello& peer_hello, const std::string& refusal_reason) {
-    if (membership_.is_from_unlisted_new_member(peer_hello)) {
-      return logger_.debug("a peer is not in the list of members yet",
-                           {{"peer", peer_hello.node_id}});
-    }
-    if (!peer_statuses_.record_refusal_reason_if_new(peer_hello.node_id, refusal_reason)) return;
-    if (membership_.is_from_removed_member(peer_hello)) {
-      return logger_.info("told a node that it has left the cluster",
-                          {{"peer", peer_hello.node_id}});
-    }
-    logger_.warn("refused a peer", {{"peer", peer_hello.node_id}, {"reason", refusal_reason}});
-  }
   void check_join_addr();
   // Creates a new cluster with the members in `origin`, and stops trying to join one.
   void bootstrap_cluster(const NodeOrigin& origin);
@@ -416,10 +401,12 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                         static_cast<std::uint16_t>(environment_.config.client.tls_advertise_port),
                     .http_addr = environment_.http_addr,
                     .to = {},
-
                     .zone = environment_.config.node.zone,
-                    .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade},
-                   environment_.storage.is_new_node()},
+                    .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade,
+                    .run_id = environment_.random() | 1,
+                    .relocated_at_ms = environment_.storage.identity().relocated_at_ms},
+                   environment_.storage.is_new_node(),
+                   environment_.storage.identity().fork_addrs},
                   {}),
       candidate_cluster_id_(to_padded_hex(environment_.random())) {
   candidate_cluster_id_ += to_padded_hex(environment_.random());  // a cluster id has 32 hex digits
@@ -450,15 +437,21 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
+  if (const auto reason = why_directory_may_be_copy(
+          identity, membership_.record().value_or(ClusterMembership{}), environment_.config.node))
+    return Error{*reason + ". " + std::string(kCopyAdvice)};
   const StoredBootstrapState stored_state{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),
       routing_.has_shard_map() ? initial_shard_count(routing_.shard_map()) : 0};
   const Result<ReconciledOrigin> reconciled_origin = seshat::reconcile_origin_with_settings(
       stored_state, make_bootstrap_settings(environment_.config));
   if (!reconciled_origin) return reconciled_origin.error();
-  if (!reconciled_origin->warning.empty()) logger_.warn(reconciled_origin->warning);
-  if (Result<void> record_result = storage.record_origin(reconciled_origin->origin); !record_result)
-    return record_result;
+  if (!reconciled_origin->warning.empty() && identity.fork_addrs.empty())
+    logger_.warn(reconciled_origin->warning);
+  NodeIdentity new_identity = identity;
+  new_identity.origin = reconciled_origin->origin;
+  if (!membership_.self().addr.empty()) new_identity.addr = membership_.self().addr;
+  if (Result<void> recorded = storage.record_identity(new_identity); !recorded) return recorded;
   membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
                                     reconciled_origin->origin.initial_member_incarnations);
   // Corrupt data should stop this node only if other nodes have a copy. Without a membership
@@ -730,69 +723,6 @@ inline void ClusterMember::remove_member_for_rejoin(
       });
 }
 
-inline void ClusterMember::answer_hello(const Hello& hello,
-                                        const std::function<void(HelloReply)>& send_reply) {
-  // A joining node can't check the peer until it knows the cluster id, so the reply is deferred
-  // until then. The reply must not wait for the end of the join, because the join may depend on a
-  // connection to this peer.
-  if (joiner_ && membership_.cluster_id().empty()) {
-    // Remember this peer as another address to join through. This node may have to repeat its join
-    // request, and the original address may no longer answer.
-    if (hello.to == id()) joiner_->add_member_address(hello.addr);
-    if (hello.to == id() && !hello.cluster_id.empty() && joiner_->bootstrap_decider() != nullptr)
-      joiner_->bootstrap_decider()->note_cluster_exists();
-    deferred_handshakes_[hello.node_id] = [this, hello, send_reply] {
-      answer_hello(hello, send_reply);
-    };
-    return;
-  }
-  HelloReply reply;
-  const auto refusal_reason = membership_.why_peer_is_refused(hello);
-  reply.accepted = !refusal_reason.has_value();
-  reply.reason = refusal_reason.value_or("");
-  reply.receiver_hello = make_local_hello();
-  reply.is_dialer_removed = membership_.is_from_removed_member(hello);
-  if (refusal_reason) log_refused_peer(hello, *refusal_reason);
-  if (!refusal_reason) membership_.on_peer_accepted(hello);
-  refresh_peers();  // the peer may be a new member that this node does not dial yet
-  send_reply(std::move(reply));
-}
-
-inline void ClusterMember::on_peer_up(NodeId peer, const Hello& hello) {
-  // The peer has accepted this node. This node must also accept the peer.
-  if (const auto refusal_reason = membership_.why_peer_is_refused(hello)) {
-    log_refused_peer(hello, *refusal_reason);
-    network_->disconnect(peer, *refusal_reason);
-    return;
-  }
-  membership_.on_peer_accepted(hello);
-  membership_.on_accepted_by_peer(peer);
-  peer_statuses_.on_handshake_accepted(peer);
-  logger_.debug("peer is up", {{"peer", peer}});
-}
-
-inline void ClusterMember::on_peer_refused(NodeId peer, const HelloReply& refusal_reply) {
-  if (refusal_reply.receiver_hello.node_id == peer)
-    membership_.on_refused_by_peer(refusal_reply.receiver_hello);
-  if (refusal_reply.is_dialer_removed && !was_removed_) {
-    was_removed_ = true;
-    environment_.storage.mark_node_removed();
-    logger_.info(
-        "stopping: this node was removed from its cluster, which no longer needs its data "
-        "directory",
-        {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
-    change_coordinator_->on_self_removed();
-  }
-  if (!refusal_reply.is_dialer_removed &&
-      membership_.peer_record_predates_our_join(refusal_reply.receiver_hello)) {
-    return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
-  }
-  if (refusal_reply.is_dialer_removed ||
-      !peer_statuses_.record_refusal_reason_if_new(peer, refusal_reply.reason))
-    return;
-  logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal_reply.reason}});
-}
-
 // ---- The system group's records -----------------------------------------------------------------
 
 // Reads the membership record and the shard map in the background. Only one read runs at a time,
@@ -846,7 +776,7 @@ inline void ClusterMember::on_metadata_read(
   }
   if (!*membership) return;
   const ClusterMembership& membership_record = **membership;
-  if (!membership_.cluster_id().empty() &&
+  if (!membership_.cluster_id().empty() && !membership_.may_inherit_records() &&
       membership_.cluster_id() != membership_record.cluster_id) {
     return environment_.stop_on_fatal_error(
         "the system group belongs to cluster " + membership_record.cluster_id +

@@ -12,8 +12,9 @@
 
 #include "seshat/base/mailbox.hpp"
 #include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/history_guard.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
-#include "seshat/node/history_guard.hpp"
+#include "seshat/node/handshakes.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/shard_reports.hpp"
 #include "seshat/node/sql_group.hpp"
@@ -131,17 +132,16 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
   void on_hello(Hello hello, std::function<void(HelloReply)> send_reply) override {
     environment_.mailbox.push([this, hello = std::move(hello), send_reply = std::move(send_reply)] {
-      environment_.local_member.answer_hello(hello, send_reply);
+      handshakes_.on_hello(hello, send_reply);
     });
   }
   void on_peer_up(NodeId peer, Hello hello) override {
-    environment_.mailbox.push([this, peer, hello = std::move(hello)] {
-      environment_.local_member.on_peer_up(peer, hello);
-    });
+    environment_.mailbox.push(
+        [this, peer, hello = std::move(hello)] { handshakes_.on_peer_up(peer, hello); });
   }
   void on_peer_refused(NodeId peer, HelloReply refusal_reply) override {
     environment_.mailbox.push([this, peer, refusal_reply = std::move(refusal_reply)] {
-      environment_.local_member.on_peer_refused(peer, refusal_reply);
+      handshakes_.on_peer_refused(peer, refusal_reply);
     });
   }
   void on_peer_down(NodeId peer, std::string reason) override {
@@ -235,6 +235,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
 
   const Environment environment_;
+  Handshakes handshakes_{environment_.local_member};
 };
 
 }  // namespace seshat

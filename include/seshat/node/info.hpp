@@ -16,6 +16,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/history_guard.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
@@ -24,7 +25,6 @@
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/divergence_detector.hpp"
 #include "seshat/node/groups.hpp"
-#include "seshat/node/history_guard.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/version.hpp"
@@ -521,6 +521,8 @@ class LiveNodeStatusView final : public NodeStatusView {
   [[nodiscard]] std::string startup_wait_reason() const override {
     const ClusterMember& local_member = components_.local_member;
     if (local_member.is_joining()) return local_member.joiner()->wait_reason();
+    if (const auto& copies = local_member.membership().awaited_copies(); !copies.empty())
+      return "all nodes of the fork; missing: " + bootstrap_detail::format_initial_members(copies);
     const auto lacks_leader = [&](const auto& id_and_replica) {
       return id_and_replica.second->group_kind() != GroupKind::kSql &&
              local_member.placement().leader(id_and_replica.first) == NodeId{};

@@ -64,7 +64,7 @@ struct NodeMetrics {
   std::uint64_t expired_key_count = 0;
   // Mismatches between replicas (node/divergence_detector.hpp).
   std::uint64_t digest_mismatch_count = 0;
-  std::uint64_t halted_group_count = 0;  // groups with two histories (node/history_guard.hpp)
+  std::uint64_t halted_group_count = 0;  // groups with two histories (cluster/history_guard.hpp)
   // The round-trip times to each peer.
   std::map<NodeId, Histogram> round_trip_histograms;
   StoreStats store_stats;

@@ -204,6 +204,9 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   plan.identity.origin = {{{self, membership_record.members.at(self).addr}}, {}};
   plan.identity.was_removed = false;
   plan.identity.term_starts.clear();
+  plan.identity.addr.clear();
+  plan.identity.fork_addrs.clear();
+  plan.identity.is_copy = false;
 
   shard_map->epoch = system_group.last_index().value + 1;
   const auto sql_group =

@@ -8,9 +8,9 @@
 #include <optional>
 #include <string>
 
+#include "seshat/cluster/history_guard.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/node/cluster_member.hpp"
-#include "seshat/node/history_guard.hpp"
 
 namespace seshat::refusals {
 

@@ -118,10 +118,9 @@ class StoreDatabase {
     return db_options_.statistics->getTickerCount(counter);
   }
   [[nodiscard]] const NodeIdentity& identity() const { return identity_; }
-  // Durably stores `origin` (how the node entered its cluster) in the node's identity. Call this
-  // function before other threads write to the database.
-  [[nodiscard]] Result<void> persist_node_origin(NodeOrigin origin) {
-    identity_.origin = std::move(origin);
+  // Replaces the node's identity, and blocks until that is durable.
+  [[nodiscard]] Result<void> persist_identity(NodeIdentity identity) {
+    identity_ = std::move(identity);
     return write_identity();
   }
   // Returns the number of shards among which the memory budgets are divided.

@@ -54,6 +54,8 @@ class OfflineRecovery {
   // Implements `seshat recover --shards`: records that this node may take over the shards of lost
   // nodes.
   [[nodiscard]] static Result<StoppedNodeSummary> allow_shard_takeover(StoreOptions options);
+  [[nodiscard]] static Result<void> rewrite_identity(StoreOptions options,
+                                                     const NodeIdentity& identity);
 
  private:
   explicit OfflineRecovery(StoreOptions options)
@@ -216,6 +218,14 @@ inline Result<StoppedNodeSummary> OfflineRecovery::allow_shard_takeover(StoreOpt
   if (Result<void> written = recovery.write_batch_durably(batch, status); !written)
     return written.error();
   return recovery.describe_node();
+}
+
+inline Result<void> OfflineRecovery::rewrite_identity(StoreOptions options,
+                                                      const NodeIdentity& identity) {
+  options.node_id = identity.id;
+  OfflineRecovery recovery(std::move(options));
+  if (Result<void> loaded = recovery.open_and_load_groups(); !loaded) return loaded;
+  return recovery.database_.persist_identity(identity);
 }
 
 // ---- Reading ------------------------------------------------------------------------------------
@@ -394,19 +404,30 @@ inline rocksdb::Status OfflineRecovery::stage_planned_changes(const RecoveryPlan
 
 // ---- The functions of store/stopped_node.hpp ----------------------------------------------------
 
-template <class>
-Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
+namespace recovery_detail {
+
+[[nodiscard]] inline StoreOptions options_for(const std::string& data_dir) {
   StoreOptions options;
   options.data_dir = data_dir;
   options.max_open_files = open_file_budget(Config()).store_files;
-  return OfflineRecovery::examine_data_dir(std::move(options));
+  return options;
+}
+
+}  // namespace recovery_detail
+
+template <class>
+Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
+  return OfflineRecovery::examine_data_dir(recovery_detail::options_for(data_dir));
+}
+
+template <class>
+Result<void> rewrite_identity(const std::string& data_dir, const NodeIdentity& identity) {
+  return OfflineRecovery::rewrite_identity(recovery_detail::options_for(data_dir), identity);
 }
 
 template <class>
 Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir, RecoveryMode mode) {
-  StoreOptions options;
-  options.data_dir = data_dir;
-  options.max_open_files = open_file_budget(Config()).store_files;
+  const StoreOptions options = recovery_detail::options_for(data_dir);
   if (mode == RecoveryMode::kDryRun) return OfflineRecovery::dry_run(options);
   return mode == RecoveryMode::kTakeOverShards ? OfflineRecovery::allow_shard_takeover(options)
                                                : OfflineRecovery::recover_as_only_voter(options);

@@ -10,7 +10,7 @@
 // client. The recovered node refuses the other nodes of the old cluster, because they still have
 // the old cluster id.
 //
-// Threads: any; both functions block on the disk, and lock the directory while they run.
+// Threads: any; the functions block on the disk, and lock the directory while they run.
 // Needs:   no RocksDB headers. The bodies are in store/recovery.hpp, which needs RocksDB, and in
 //          node/recovery.hpp.
 #ifndef SESHAT_STORE_STOPPED_NODE_HPP
@@ -99,6 +99,11 @@ template <class = void>
 [[nodiscard]] Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir,
                                                               RecoveryMode mode);
 
+// Replaces the identity in the data directory of a stopped node, in one durable write.
+template <class = void>
+[[nodiscard]] Result<void> rewrite_identity(const std::string& data_dir,
+                                            const NodeIdentity& identity);
+
 // The error message for a directory without data. The caller puts the directory's path in front of
 // the message.
 inline constexpr std::string_view kNothingToRecoverMessage =
@@ -108,6 +113,7 @@ inline constexpr std::string_view kNothingToRecoverMessage =
 #ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp instantiates these templates
 extern template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
 extern template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
+extern template Result<void> rewrite_identity<>(const std::string&, const NodeIdentity&);
 #endif
 
 }  // namespace seshat

@@ -63,8 +63,9 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   [[nodiscard]] virtual const NodeIdentity& identity() const = 0;
   // Returns whether the node is new or lost its data: no group has a log, vote or applied entry.
   [[nodiscard]] virtual bool is_new_node() const = 0;
-  // Records durably whether this node creates or joins a cluster. Call it before start().
-  [[nodiscard]] virtual Result<void> record_origin(const NodeOrigin& origin) = 0;
+  // Replaces identity(), and blocks until that is durable. Call it before start(), or just before
+  // the process ends.
+  [[nodiscard]] virtual Result<void> record_identity(const NodeIdentity& identity) = 0;
   // Records the cluster's initial members and initial number of shards in identity(). Call this
   // function and the next four setters only after start(). They all write in the background: a
   // change reaches the disk with the next Raft log write, or earlier.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/node/history_guard.hpp - halts a group in which a peer has committed other entries.
+// seshat/cluster/history_guard.hpp - halts a group in which a peer has committed other entries.
 //
 //   a peer's status ──> TermHistory (cluster/history.hpp) ──┬──> the replica halts; one log line;
 //   a peer's message ──> Raft ──────────────────────────────┘    the status asks the peer to halt
@@ -8,10 +8,12 @@
 // It ends with a restart, and returns if the node meets the other history again.
 //
 // Threads: the event loop only.
-#ifndef SESHAT_NODE_HISTORY_GUARD_HPP
-#define SESHAT_NODE_HISTORY_GUARD_HPP
+#ifndef SESHAT_CLUSTER_HISTORY_GUARD_HPP
+#define SESHAT_CLUSTER_HISTORY_GUARD_HPP
 
+#include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <string>
 #include <utility>
@@ -20,7 +22,6 @@
 #include "seshat/base/log.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/replica.hpp"
-#include "seshat/store/storage.hpp"
 
 namespace seshat {
 
@@ -34,9 +35,11 @@ namespace seshat {
 // Compares the history of each local replica with those of its peers.
 class HistoryGuard {
  public:
+  using SaveTerms = std::function<void(std::vector<TermStart>)>;  // see Storage::set_term_starts()
+
   HistoryGuard(const std::map<GroupId, Replica*>& replicas, const Membership& membership,
-               Storage& storage, const Logger& logger)
-      : replicas_(replicas), membership_(membership), storage_(storage), logger_(logger) {}
+               SaveTerms save_terms, const Logger& logger)
+      : replicas_(replicas), membership_(membership), save_terms_(std::move(save_terms)), logger_(logger) {}
 
   // Checks a peer's status. Call it before the Raft messages of the same frame are handled.
   void on_peer_status(NodeId peer, const NodeStatus& status) {
@@ -98,12 +101,12 @@ class HistoryGuard {
       const std::vector<TermStart>& starts = replica->history().starts();
       all_starts.insert(all_starts.end(), starts.begin(), starts.end());
     }
-    storage_.set_term_starts(std::move(all_starts));
+    save_terms_(std::move(all_starts));
   }
 
   const std::map<GroupId, Replica*>& replicas_;
   const Membership& membership_;
-  Storage& storage_;
+  const SaveTerms save_terms_;
   const Logger& logger_;
   // For each halted group, the data directory with the other history. A node id would also match
   // the empty node that replaces it.
@@ -112,4 +115,4 @@ class HistoryGuard {
 
 }  // namespace seshat
 
-#endif  // SESHAT_NODE_HISTORY_GUARD_HPP
+#endif  // SESHAT_CLUSTER_HISTORY_GUARD_HPP

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cluster/copies.hpp - keeps copies of a data directory out of the original's cluster.
+//
+// A copy has the member's id, its incarnation and the addresses of its peers. Raft would count the
+// two as one node, and could lose writes that only one of them has.
+//
+//   the copy starts ...                          who notices it
+//   under another name                           the copy, before it opens a port
+//   under the same name, while the member runs   the peers: the member still answers at that name
+//   under the name that the member has left      the peers: they know a later relocation
+//
+// In each case, the directory does not start again until the operator has said what it is:
+//
+//   seshat relocate   it is the member, which has moved
+//   seshat fork       it becomes part of a new cluster, together with the other copies
+//
+// A node's name is its node.advertise_addr. A process that has the name to itself is the member,
+// whatever its IP address. If its data is old, see "Lost entries" in raft.hpp.
+//
+// Threads: the loop. No I/O, so the simulator runs the same code.
+#ifndef SESHAT_CLUSTER_COPIES_HPP
+#define SESHAT_CLUSTER_COPIES_HPP
+
+#include <algorithm>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+
+#include "seshat/config/keys.hpp"
+#include "seshat/format/records.hpp"
+
+namespace seshat {
+
+inline constexpr std::string_view kCopyAdvice =
+    "If the node has moved, and its old process will never run again, run `seshat relocate`. If "
+    "this is a copy, `seshat fork` makes it part of a new cluster. Give both the node's settings";
+
+// Returns whether `addr` is a short form of `full_addr`, as "a:7379" is of "a.example.com:7379".
+[[nodiscard]] inline bool is_short_form_of(const std::string& addr, const std::string& full_addr) {
+  const std::optional<HostPort> short_form = split_host_port(addr);
+  const std::optional<HostPort> full_form = split_host_port(full_addr);
+  return short_form && full_form && full_form->port == short_form->port &&
+         full_form->host.starts_with(short_form->host + ".");
+}
+
+// Returns why a directory may be a copy, and must not start with the settings `node`. Returns
+// nullopt if it may start. `record` is the directory's membership record, which may be empty.
+[[nodiscard]] inline std::optional<std::string> why_directory_may_be_copy(
+    const NodeIdentity& identity, const ClusterMembership& record, const Config::Node& node) {
+  const std::string node_name = "node " + std::to_string(identity.id.value);
+  if (identity.is_copy)
+    return "the cluster has refused " + node.data_dir + ", because another directory serves as " +
+           node_name;
+  const auto self = record.members.find(identity.id);
+  const bool is_listed =
+      self != record.members.end() && self->second.incarnation == identity.incarnation;
+  const bool is_alone =
+      is_listed && std::ranges::all_of(record.members, [&](const auto& member) {
+        return member.first == identity.id || member.second.state == MemberState::kRemoved;
+      });
+  // Before release 1.2, only the membership record had the name.
+  const std::string& name =
+      identity.addr.empty() && is_listed && !is_alone ? self->second.addr : identity.addr;
+  const std::optional<HostPort> host_port = split_host_port(name);
+  if (!host_port || node.advertise_addr.empty() || node.advertise_addr == name ||
+      (identity.cluster_id.empty() && !is_listed))
+    return std::nullopt;
+  if (node.is_advertise_addr_guessed && is_short_form_of(node.advertise_addr, name))
+    return std::nullopt;
+  // A single node has no peers to harm. It may get its first real name, or run in a container whose
+  // host name changes with each start.
+  if (is_alone && (is_loopback_host(host_port->host) || node.is_advertise_addr_guessed))
+    return std::nullopt;
+  return node.data_dir + " belongs to " + node_name + " at " + name + ", but this process is at " +
+         node.advertise_addr + " (node.advertise_addr)";
+}
+
+// Returns whether two handshakes come from different processes with the same data directory id.
+[[nodiscard]] inline bool are_different_runs(const Hello& a, const Hello& b) {
+  // A handshake from before the first election has no cluster id.
+  const bool is_fork =
+      !a.cluster_id.empty() && !b.cluster_id.empty() && a.cluster_id != b.cluster_id;
+  return !is_fork && a.incarnation == b.incarnation && a.run_id != b.run_id;
+}
+
+// Turns a membership record of the original cluster into that of its fork, whose members
+// have `addrs`. No address of the original remains, so neither nodes nor clients are sent there.
+[[nodiscard]] inline ClusterMembership forked_record(ClusterMembership record,
+                                                     const std::string& cluster_id,
+                                                     const std::map<NodeId, std::string>& addrs) {
+  record.cluster_id = cluster_id;
+  record.last_backup_at_ms = 0;
+  for (auto& [id, member] : record.members) {
+    member.addr = addrs.contains(id) ? addrs.at(id) : "";
+    member.client_addr = member.http_addr = "";
+    member.relocated_at_ms = 0;
+  }
+  return record;
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_COPIES_HPP

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/handshakes.hpp - answers the handshakes of peers, and handles their answers.
+//
+//   Hello ──> a second process of a connected member? ──> Membership ──> HelloReply
+//                 └── ask who answers at the member's name (cluster/copies.hpp)
+//
+// Threads: the event loop only.
+#ifndef SESHAT_NODE_HANDSHAKES_HPP
+#define SESHAT_NODE_HANDSHAKES_HPP
+
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "seshat/cluster/copies.hpp"
+#include "seshat/node/cluster_member.hpp"
+
+namespace seshat {
+
+// Decides which peers a ClusterMember talks to.
+class Handshakes {
+ public:
+  using SendReply = std::function<void(HelloReply)>;
+
+  explicit Handshakes(ClusterMember& member) : member_(member) {}
+
+  // Accepts or refuses a peer's handshake, and passes the reply to `send_reply`.
+  void on_hello(const Hello& hello, const SendReply& send_reply);
+  // Handles a peer's acceptance of this node's handshake. Disconnects the peer if this node does
+  // not accept the peer in return.
+  void on_peer_up(NodeId peer, const Hello& hello);
+  // Handles a peer's refusal of this node's handshake.
+  void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
+
+ private:
+  // How long a connected member has to show that it still runs. It is less than the timeout of the
+  // handshake that waits.
+  static constexpr std::uint64_t kCopyCheckTimeoutMs = 3'000;
+
+  void answer(const Hello& hello, const SendReply& send_reply);
+  void refuse_copy(const Hello& hello, const SendReply& send_reply);
+  void stop_as_copy(const std::string& reason);
+  void log_refused_peer(const Hello& hello, const std::string& reason);
+
+  ClusterMember& member_;
+  const ClusterMember::Environment& environment_ = member_.environment_;
+  Membership& membership_ = member_.membership_;
+  const Logger& logger_ = member_.logger_;
+};
+
+// A new process of a connected member is either a copy, or a restart that the old connection has
+// not noticed yet. It is a copy if another process answers a request that is sent now.
+inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply) {
+  const std::optional<Hello> known = membership_.peer_hello(hello.node_id);
+  if (!known || !are_different_runs(*known, hello) || !member_.is_connected(hello.node_id))
+    return answer(hello, send_reply);
+  const auto on_reply = [this, hello, send_reply](const Result<CallReply>& reply) {
+    const bool is_copy = reply && reply->hello && are_different_runs(*reply->hello, hello);
+    environment_.post([this, hello, send_reply, is_copy] {
+      if (is_copy) return refuse_copy(hello, send_reply);
+      answer(hello, send_reply);
+    });
+  };
+  member_.network()->send_rpc(member_.dial_addr(hello.node_id),
+                              {member_.id(), membership_.cluster_id(), {}, {}}, kCopyCheckTimeoutMs,
+                              on_reply);
+}
+
+inline void Handshakes::refuse_copy(const Hello& hello, const SendReply& send_reply) {
+  const std::string reason =
+      "another process already runs as node " + std::to_string(hello.node_id.value) + " at " +
+      membership_.peer_addr(hello.node_id) + ", so this one has a copy of its data";
+  log_refused_peer(hello, reason);
+  send_reply(
+      {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_copy = true});
+}
+
+inline void Handshakes::answer(const Hello& hello, const SendReply& send_reply) {
+  // A joining node can't check the peer until it knows the cluster id, so the reply is deferred
+  // until then. The reply must not wait for the end of the join, because the join may depend on a
+  // connection to this peer.
+  if (ClusterJoiner* joiner = member_.joiner_.get();
+      joiner != nullptr && membership_.cluster_id().empty()) {
+    // Remember this peer as another address to join through. This node may have to repeat its join
+    // request, and the original address may no longer answer.
+    if (hello.to == member_.id()) joiner->add_member_address(hello.addr);
+    if (hello.to == member_.id() && !hello.cluster_id.empty() &&
+        joiner->bootstrap_decider() != nullptr)
+      joiner->bootstrap_decider()->note_cluster_exists();
+    member_.deferred_handshakes_[hello.node_id] = [this, hello, send_reply] {
+      answer(hello, send_reply);
+    };
+    return;
+  }
+  HelloReply reply;
+  const auto refusal_reason = membership_.why_peer_is_refused(hello);
+  reply.accepted = !refusal_reason.has_value();
+  reply.reason = refusal_reason.value_or("");
+  reply.receiver_hello = member_.make_local_hello();
+  reply.is_dialer_removed = membership_.is_from_removed_member(hello);
+  reply.is_dialer_copy = membership_.is_from_before_relocation(hello);
+  if (refusal_reason) log_refused_peer(hello, *refusal_reason);
+  if (!refusal_reason) membership_.on_peer_accepted(hello);
+  member_.refresh_peers();  // the peer may be a new member that this node does not dial yet
+  send_reply(std::move(reply));
+}
+
+inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
+  // The peer has accepted this node. This node must also accept the peer.
+  if (const auto refusal_reason = membership_.why_peer_is_refused(hello)) {
+    log_refused_peer(hello, *refusal_reason);
+    member_.network()->disconnect(peer, *refusal_reason);
+    return;
+  }
+  membership_.on_peer_accepted(hello);
+  membership_.on_accepted_by_peer(peer);
+  member_.peer_statuses_.on_handshake_accepted(peer);
+  logger_.debug("peer is up", {{"peer", peer}});
+}
+
+inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_reply) {
+  if (refusal_reply.is_dialer_copy) return stop_as_copy(refusal_reply.reason);
+  if (refusal_reply.receiver_hello.node_id == peer)
+    membership_.on_refused_by_peer(refusal_reply.receiver_hello);
+  if (refusal_reply.is_dialer_removed && !std::exchange(member_.was_removed_, true)) {
+    environment_.storage.mark_node_removed();
+    logger_.info(
+        "stopping: this node was removed from its cluster, which no longer needs its data "
+        "directory",
+        {{"told_by", peer}, {"data_dir", environment_.config.node.data_dir}});
+    member_.change_coordinator_->on_self_removed();
+  }
+  if (refusal_reply.is_dialer_removed) return;
+  if (membership_.peer_record_predates_our_join(refusal_reply.receiver_hello))
+    return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
+  if (member_.peer_statuses_.record_refusal_reason_if_new(peer, refusal_reply.reason))
+    logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal_reply.reason}});
+}
+
+// Marks the directory first. Otherwise it could take the member's place when that restarts.
+inline void Handshakes::stop_as_copy(const std::string& reason) {
+  NodeIdentity identity = environment_.storage.identity();
+  identity.is_copy = true;
+  const Result<void> recorded = environment_.storage.record_identity(identity);
+  environment_.stop_on_fatal_error(
+      reason + ". " + (recorded ? std::string(kCopyAdvice) : recorded.error().text),
+      "stopping: this node runs on a copy of a member's data");
+}
+
+inline void Handshakes::log_refused_peer(const Hello& hello, const std::string& reason) {
+  if (membership_.is_from_unlisted_new_member(hello))
+    return logger_.debug("a peer is not in the list of members yet", {{"peer", hello.node_id}});
+  if (!member_.peer_statuses_.record_refusal_reason_if_new(hello.node_id, reason)) return;
+  if (membership_.is_from_removed_member(hello))
+    return logger_.info("told a node that it has left the cluster", {{"peer", hello.node_id}});
+  logger_.warn("refused a peer", {{"peer", hello.node_id}, {"reason", reason}});
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_HANDSHAKES_HPP
