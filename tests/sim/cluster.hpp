@@ -16,6 +16,7 @@
 
 #include "linearizability/checker.hpp"
 #include "sim/checks.hpp"
+#include "sim/clone.hpp"
 #include "sim/machine.hpp"
 #include "sim/network.hpp"
 #include "sim/old_disks.hpp"
@@ -46,6 +47,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
     bool is_out = false;               // no member, so it is not started
     int held_down = 0;                 // by faults
     int pauses = 0;
+    std::unique_ptr<Clone> clone;  // a copy on another machine
   };
   struct Callbacks {
     std::function<void(NodeId)> connections_broke;  // the connections of clients to this node
@@ -268,6 +270,9 @@ inline void damage(Packet& packet, const ShardFault& fault) {
 
 inline bool Cluster::deliver(Packet packet) {
   Process* process = this->process(packet.to);
+  if (Clone* clone = at(packet.to).clone.get();
+      clone != nullptr && clone->takes(packet, process != nullptr))
+    return true;
   if (process == nullptr) {
     if (!packet.reliable) packets_.lose(packet, "crash");
     return false;

@@ -284,7 +284,8 @@ class Disk {
   }
 
   // What is wrong with it
-  std::uint64_t slow = 0;  // faults that make it so
+  std::uint64_t slow = 0;           // faults that make it so
+  std::uint64_t sync_delay_us = 0;  // each sync takes this much longer
   std::uint64_t full = 0;
   bool sync_fails = false;   // the next one
   bool write_fails = false;  // the next one

@@ -52,7 +52,9 @@ inline constexpr std::array<std::string_view, kFaultKinds> kFaultTexts = {
     "the disks of all nodes are copied",
     "node # is set back to an old copy of its disk",
     "the messages of one shard are lost",
-    "the entries of one shard reach no follower"};
+    "the entries of one shard reach no follower",
+    "large messages from node # are lost",
+    "of the connections from node #, only those for heartbeats work"};
 
 class Faults {
  public:
@@ -178,6 +180,12 @@ inline Faults::Undo Faults::inflict(const Fault& fault) {
     case FaultKind::kSlowNetwork:
     case FaultKind::kBreakStream:
       return change_links(fault, victim);
+    case FaultKind::kLargeLost:
+      network_.lose_large(victim, 1);
+      return [this, victim] { network_.lose_large(victim, -1); };
+    case FaultKind::kStreamStalls:
+      network_.stall_streams(victim);
+      return [this, victim] { network_.stall_streams(victim, false); };
     case FaultKind::kClientsCut:
       return cut_clients(victim);
     case FaultKind::kKill:

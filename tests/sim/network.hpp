@@ -63,6 +63,13 @@ class PacketNetwork {
   [[nodiscard]] bool is_cut(NodeId from, NodeId to) { return link(from, to).cuts > 0; }
   void lossy(NodeId from, NodeId to, int change) { link(from, to).lossy += change; }
   void slow(NodeId from, NodeId to, int change) { link(from, to).slow += change; }
+  void lose_large(NodeId from, int change) {
+    for (NodeId to{1}; to.value <= scenario_.nodes; ++to) link(from, to).loses_large += change;
+  }
+  // Only on links with a limited rate, because the others have no second connection.
+  void stall_streams(NodeId from, bool stalls = true) {
+    for (NodeId to{1}; to.value <= scenario_.nodes; ++to) link(from, to).stalls_next = stalls;
+  }
   // The packet with this number will arrive, even if it would have been lost.
   void save(std::uint64_t serial) { saved_ = serial; }
   // Call it after cut() or mend(), for the recording of the run.
@@ -80,6 +87,7 @@ class PacketNetwork {
     ++world_.counters().messages;
     packet.serial = ++sent_;
     Link& on = link(packet.from, packet.to);
+    if (is_stuck(on, packet)) return lose(packet, "partition");
     if (scenario_.encode) recode(packet);
     const NetworkWeather& weather = scenario_.network;
     const bool lost =
@@ -108,6 +116,9 @@ class PacketNetwork {
     int cuts = 0;
     int lossy = 0;
     int slow = 0;
+    int loses_large = 0;
+    bool stalls_next = false;
+    std::uint64_t stalled_stream = 0;
     std::uint64_t last_arrival_us = 0;
     std::uint64_t last_reliable_us = 0;
     std::uint64_t busy_until_us = 0;
@@ -115,6 +126,28 @@ class PacketNetwork {
 
   [[nodiscard]] Link& link(NodeId from, NodeId to) {
     return links_.at((from.value - 1) * scenario_.nodes + to.value - 1);
+  }
+
+  // Values are small here, so each entry with data counts as large.
+  [[nodiscard]] static bool is_large(const Packet& packet) {
+    const auto* frame = std::get_if<Frame>(&packet.body);
+    return frame != nullptr && std::ranges::any_of(frame->messages, [](const PeerMessage& message) {
+             const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
+             return append != nullptr &&
+                    std::ranges::count(append->entries, raft::EntryType::kNormal,
+                                       &raft::Entry::type) != 0;
+           });
+  }
+  // As in TCP, nothing in a stream passes a lost packet. The nodes give such a stream up after 15 s.
+  [[nodiscard]] bool is_stuck(Link& on, const Packet& packet) {
+    const bool is_too_large = on.loses_large > 0 && is_large(packet);
+    if (packet.size_bytes == 0) return is_too_large;
+    if ((std::exchange(on.stalls_next, false) || is_too_large) &&
+        on.stalled_stream != packet.number) {
+      on.stalled_stream = packet.number;
+      world_.after(15 * kSecond, [this, packet] { receiver_.connection_broke(packet); });
+    }
+    return on.stalled_stream == packet.number;
   }
 
   void post(Link& on, const std::shared_ptr<Packet>& packet, std::uint64_t delay_us) {

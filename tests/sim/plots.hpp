@@ -217,6 +217,28 @@ inline Scenario slow_links(Random random, std::uint64_t seed) {
   return scenario;
 }
 
+// Random faults in good weather, and then a trial of node_trials.hpp.
+inline Scenario before_node_trial(Random random, std::uint64_t seed) {
+  Scenario scenario = stage(random, seed, random.chance(700) ? 3 : 5, 6 * kSecond);
+  scenario.raft = {};
+  scenario.raft.slow_idle_heartbeats = true;
+  scenario.request_timeout_secs = 30;
+  scenario.network = {.max_delay_us = ms(random, 1, 10), .in_order = false};
+  scenario.disk = {};
+  scenario_detail::draw_faults(random.fork(4), scenario);
+  return scenario;
+}
+
+// The same with links that lose only some of the leader's messages.
+inline Scenario sick_leader(Random random, std::uint64_t seed) {
+  Scenario scenario = before_node_trial(random.fork(1), seed);
+  if (random.chance(600)) scenario.network.bytes_per_ms = 1000;
+  for (const FaultKind kind : {FaultKind::kLargeLost, FaultKind::kStreamStalls})
+    scenario.faults.push_back(
+        {kind, Aim::kLeader, ms(random, 1500, 4000), ms(random, 100, 6000), random.next()});
+  return scenario;
+}
+
 // All nodes have the same settings. They start late, lose disks, and meet random faults from the
 // first moment. Nobody removes a member. At the end, see network_trials.hpp.
 inline Scenario auto_join(Random random, std::uint64_t seed) {
@@ -308,6 +330,7 @@ inline Scenario liveness(Random random, std::uint64_t seed) {
                         3600 * kSecond,
                         random.next(),
                         random.chance(500)};
+  if (random.fork(2).chance(150)) scenario.permanent->kind = FaultKind::kLargeLost;
   if (random.chance(700)) return scenario;
   scenario.network.max_delay_us = ms(random, 10, 50);
   scenario.network.min_delay_us = scenario.network.max_delay_us * 9 / 10;
@@ -334,6 +357,9 @@ inline constexpr Plot kPlots[] = {{"old-disk", 13, old_disk},
                                   {"slow-followers", 57, slow_followers},
                                   {"expiring-keys", 59, expiring_keys},
                                   {"slow-links", 41, slow_links},
+                                  {"clones", 33, before_node_trial},
+                                  {"sick-leader", 37, sick_leader},
+                                  {"sick-leader", 51, sick_leader},
                                   {"auto-join", 43, auto_join},
                                   {"auto-join", 47, auto_join}};
 

@@ -25,49 +25,51 @@ namespace seshat::sim {
 // ---- Faults ---------------------------------------------------------------------------------------
 
 enum class FaultKind : std::uint8_t {
-  kIsolate,      // one node, both ways; clients still reach it
-  kDeaf,         // one node hears nobody
-  kMute,         // nobody hears one node
-  kCutPair,      // two nodes, both ways: a partial partition
-  kOneWay,       // from one node to another
-  kSplit,        // two camps
-  kFlap,         // the links of one node, on and off
-  kLossy,        // most messages are lost
-  kSlowNetwork,  // messages take a tenth of a second and more
-  kBreakStream,  // streams of one node break and are dialed again
-  kKill,         // the process dies; what it wrote stays
-  kPowerCut,     // the machine dies; what was not synced is lost from a drawn point on
-  kPowerCutAll,  // all machines at once
-  kRestart,      // an orderly stop and start
-  kPause,        // the process stands still, its clock does not
-  kSlowDisk,     // each write and sync takes up to seconds
-  kFrozenDisk,   // nothing is written or synced
-  kSyncFails,    // the next fsync fails
-  kWriteFails,   // the next write fails
-  kFullDisk,     // every write fails for a while
-  kTransfer,     // a leader hands over
-  kWallClock,    // the time of day jumps
-  kClientsCut,   // clients lose sight of a node; replies are lost
-  kDazed,        // the next node that asks for votes stands still; see draw_dazes
-  kSnapshot,     // every node takes a snapshot and keeps it
-  kCopyDisks,    // the disks of all machines are copied
-  kOldDisk,      // a machine is set back to the last copy of its disk; see old_disks.hpp
-  kCutShard,     // the messages of one shard are lost, so it alone loses its majority
-  kStuckShard,   // one shard keeps its leader, but its entries reach no follower
+  kIsolate,       // one node, both ways; clients still reach it
+  kDeaf,          // one node hears nobody
+  kMute,          // nobody hears one node
+  kCutPair,       // two nodes, both ways: a partial partition
+  kOneWay,        // from one node to another
+  kSplit,         // two camps
+  kFlap,          // the links of one node, on and off
+  kLossy,         // most messages are lost
+  kSlowNetwork,   // messages take a tenth of a second and more
+  kBreakStream,   // streams of one node break and are dialed again
+  kKill,          // the process dies; what it wrote stays
+  kPowerCut,      // the machine dies; what was not synced is lost from a drawn point on
+  kPowerCutAll,   // all machines at once
+  kRestart,       // an orderly stop and start
+  kPause,         // the process stands still, its clock does not
+  kSlowDisk,      // each write and sync takes up to seconds
+  kFrozenDisk,    // nothing is written or synced
+  kSyncFails,     // the next fsync fails
+  kWriteFails,    // the next write fails
+  kFullDisk,      // every write fails for a while
+  kTransfer,      // a leader hands over
+  kWallClock,     // the time of day jumps
+  kClientsCut,    // clients lose sight of a node; replies are lost
+  kDazed,         // the next node that asks for votes stands still; see draw_dazes
+  kSnapshot,      // every node takes a snapshot and keeps it
+  kCopyDisks,     // the disks of all machines are copied
+  kOldDisk,       // a machine is set back to the last copy of its disk; see old_disks.hpp
+  kCutShard,      // the messages of one shard are lost, so it alone loses its majority
+  kStuckShard,    // one shard keeps its leader, but its entries reach no follower
+  kLargeLost,     // the large messages of one node are lost, as with a wrong MTU; heartbeats pass
+  kStreamStalls,  // the streams of one node deliver nothing more, but its heartbeat connections do
 };
-inline constexpr std::size_t kFaultKinds = 29;
+inline constexpr std::size_t kFaultKinds = 31;
 // By draw_kinds
 inline constexpr auto kDrawnFaultKinds = static_cast<std::size_t>(FaultKind::kDazed);
 
 inline constexpr std::array<std::string_view, kFaultKinds> kFaultNames = {
-    "isolate",          "deaf",         "mute",        "cut pair",
-    "one way",          "split",        "flap",        "lossy",
-    "slow net",         "break stream", "kill",        "power cut",
-    "power cut of all", "restart",      "pause",       "slow disk",
-    "frozen disk",      "fsync fails",  "write fails", "full disk",
-    "transfer",         "wall clock",   "clients cut", "dazed candidate",
-    "snapshot",         "copy disks",   "old disk",    "cut shard",
-    "stuck shard"};
+    "isolate",          "deaf",         "mute",         "cut pair",
+    "one way",          "split",        "flap",         "lossy",
+    "slow net",         "break stream", "kill",         "power cut",
+    "power cut of all", "restart",      "pause",        "slow disk",
+    "frozen disk",      "fsync fails",  "write fails",  "full disk",
+    "transfer",         "wall clock",   "clients cut",  "dazed candidate",
+    "snapshot",         "copy disks",   "old disk",     "cut shard",
+    "stuck shard",      "large lost",   "stream stalls"};
 
 // Whom it meets is found when it comes.
 enum class Aim : std::uint8_t { kAnyone, kLeader, kFollower };

@@ -43,6 +43,7 @@
 #include "sim/moves/mover.hpp"
 #include "sim/multi_shard.hpp"
 #include "sim/network_trials.hpp"
+#include "sim/node_trials.hpp"
 #include "sim/plots.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
@@ -294,6 +295,10 @@ inline void Simulation::play() {
   }
   check_end();
   if (scenario_.network.bytes_per_ms != 0) try_burst(world_, scenario_, cluster_);
+  if (scenario_.replication_factor > 1) {
+    if (scenario_.plot == "clones") NodeTrials(world_, scenario_, cluster_).start_clones();
+    if (scenario_.plot == "sick-leader") NodeTrials(world_, scenario_, cluster_).sicken_leader();
+  }
   if (scenario_.auto_joins) try_lost_founders(world_, scenario_, cluster_);
 }
 

@@ -471,8 +471,9 @@ inline void SimulatedStorage::wake_sync() {
   syncing_ = true;
   unsynced_ = false;
   const std::uint64_t up_to = disk_.last_write();
-  on_disk(random_.between(scenario_.disk.min_sync_us, scenario_.disk.max_sync_us),
-          [this, up_to, reports = std::exchange(to_report_, {})] { finish_sync(up_to, reports); });
+  on_disk(
+      random_.between(scenario_.disk.min_sync_us, scenario_.disk.max_sync_us) + disk_.sync_delay_us,
+      [this, up_to, reports = std::exchange(to_report_, {})] { finish_sync(up_to, reports); });
 }
 
 inline void SimulatedStorage::finish_sync(std::uint64_t up_to, const Reports& reports) {

@@ -33,6 +33,13 @@
 
 namespace seshat::sim {
 
+// The process of a copy (clone.hpp) has this number of lives.
+inline constexpr std::uint64_t kCloneLife = 100'000;
+// Returns the number after which a process counts its streams and calls.
+constexpr std::uint64_t first_number(NodeId node, std::uint64_t life) {
+  return (life * 16 + node.value) * 10'000'000;
+}
+
 // For the checks.
 class NetworkObserver {
  public:
@@ -116,7 +123,8 @@ class SimulatedNetwork final : public Network {
     std::uint64_t answer_due_ms =
         0;  // over a long link, the next attempt must not replace this one
     // The stream from the peer to this node
-    std::uint64_t asking = 0;  // the newest handshake
+    std::uint64_t asking = 0;        // the newest handshake
+    std::uint64_t clone_asking = 0;  // the same for a copy of the peer
     std::uint64_t in = 0;
     std::uint64_t incarnation = 0;
     std::uint64_t heard_at_ms = 0;
@@ -128,6 +136,10 @@ class SimulatedNetwork final : public Network {
     // With a limited rate
     std::unique_ptr<PeerLink> link = nullptr;                         // of `out`
     std::unique_ptr<peer_detail::FrameAssembler> assembly = nullptr;  // of `in`
+
+    std::uint64_t& newest_handshake(std::uint64_t number) {
+      return number >= first_number({}, kCloneLife) ? clone_asking : asking;
+    }
   };
 
   void after(std::uint64_t delay_us, std::function<void()> work) {
@@ -189,7 +201,7 @@ inline SimulatedNetwork::SimulatedNetwork(Environment environment, Random random
       random_(random),
       self_(settings.self),
       events_(events),
-      last_number_((life_number * 16 + self_.value) * 10'000'000),
+      last_number_(first_number(self_, life_number)),
       transfers_(
           {environment.world, environment.scenario, environment.life, self_, events,
            [&packets = environment.packets](Packet packet) { packets.send(std::move(packet)); }},
@@ -290,8 +302,8 @@ inline void SimulatedNetwork::receive(const Packet& packet, Frame& frame) {
 
 inline void SimulatedNetwork::greet(const Packet& packet, const Hello& hello) {
   Peer& peer = peers_[packet.from];
-  if (packet.number <= peer.asking) return;  // a straggler
-  peer.asking = packet.number;
+  if (packet.number <= peer.newest_handshake(packet.number)) return;  // a straggler
+  peer.newest_handshake(packet.number) = packet.number;
   events_.on_hello(hello,
                    [this, life = environment_.life, from = packet.from, number = packet.number,
                     incarnation = hello.incarnation](HelloReply reply) {
@@ -303,7 +315,7 @@ inline void SimulatedNetwork::greet(const Packet& packet, const Hello& hello) {
 inline void SimulatedNetwork::answer(NodeId to, std::uint64_t number, std::uint64_t incarnation,
                                      HelloReply reply) {
   Peer& peer = peers_[to];
-  if (peer.asking != number) return;
+  if (peer.newest_handshake(number) != number) return;
   if (reply.receiver_hello.node_id == NodeId{}) reply.receiver_hello = *hello_;
   const bool accepted = reply.accepted;
   if (accepted) {
@@ -326,7 +338,7 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
   peer.dialing = 0;
   peer.heard_at_ms = now_ms();
   if (!reply.accepted) {
-    must(environment_.scenario.members_change(), "handshake", reply.reason);
+    must(environment_.scenario.members_change() || reply.is_dialer_copy, "handshake", reply.reason);
     peer.dial_at_ms = now_ms() + kDialMaxMs;
     return events_.on_peer_refused(packet.from, reply);
   }
