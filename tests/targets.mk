@@ -91,7 +91,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
 clients-test: $(SHIMS)
-hosts-test: $(B)/relay $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN) $(SHIMS))
+hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(IS_LONG),shards-test hosts-test): app-packages
 app-packages:

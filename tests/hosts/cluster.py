@@ -28,12 +28,12 @@ def probe(url, timeout_s=2):
 
 
 class Node:
-    def __init__(self, network, number, *flags, resolver=""):
-        self.id, self.flags, self.host = number, list(flags), Host(network, f"kv-{number}.test", resolver)
+    def __init__(self, network, number, *flags, resolver="", name=None):
+        self.id, self.flags, self.host = number, list(flags), Host(network, name or f"kv-{number}.test", resolver)
         self.data, self.server = self.host.folder / "data", None
 
-    def start(self):
-        self.server = self.host.start(SESHAT, f"--id={self.id}", f"--data-dir={self.data}", *SETTINGS, *self.flags)
+    def start(self, *prefix):
+        self.server = self.host.start(*prefix, SESHAT, f"--id={self.id}", f"--data-dir={self.data}", *SETTINGS, *self.flags)
         return self
 
     def lose_disk(self):

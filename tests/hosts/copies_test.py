@@ -1,0 +1,134 @@
+"""Copies of data directories, nodes that move, and old disks."""
+
+import shutil
+import signal
+
+import pytest
+import redis
+from nodes import SESHAT
+from waiting import eventually
+
+from .cluster import FOUNDERS, SETTINGS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
+from .hosts import Host
+
+pytestmark = pytest.mark.waits
+
+
+def copy_of(node, *flags, name=None):
+    """Returns a node on another host, with a snapshot of the disk."""
+    copy = Node(node.host.network, node.id, *flags, name=name or f"kv-{node.id}.staging")
+    node.server.process.send_signal(signal.SIGSTOP)
+    shutil.copytree(node.data, copy.data)
+    node.server.process.send_signal(signal.SIGCONT)
+    return copy
+
+
+def offline(node, *words):
+    return node.host.run(SESHAT, *words, f"--id={node.id}", f"--data-dir={node.data}", *SETTINGS, *node.flags)
+
+
+def is_refused(node, reason):
+    return node.start().server.process.wait(30) == 1 and node.logs(reason) and node.logs("seshat fork")
+
+
+def test_copies_start_only_as_a_cluster_of_their_own(network):
+    flags = ["--cluster.auto_join=true", "--shards=2"]
+    originals, copies = await_ready(start_three(network, *flags)), []
+    for node in originals:  # each copy has a write more
+        node.client().incr("count")
+        copies.append(copy_of(node, FOUNDERS.replace(".test", ".staging"), *flags))
+    with Writer(lambda: [originals[0].host.ip]) as writer:
+        assert all(is_refused(copy, f"at kv-{copy.id}.test:7379, but") for copy in copies)
+        assert "seshat fork" in offline(copies[0], "doctor").stdout
+        assert offline(copies[0], "fork").returncode == 1
+        for copy in copies:
+            offline(copy, "fork", "--yes").check_returncode()
+        assert copies[0].start() and copies[1].start().logs("all nodes of the fork; missing: 3=")
+        copies[2].start()
+        assert await_ready(copies)[0].client().get("count") in (b"2", b"3")
+        copies[1].lose_disk()  # it replays the records of the original
+        await_ready([copies[1].start()])[0].client().flushall()
+    writer.check_keys()
+    assert originals[0].client().get("count") == b"3"
+    assert ".test" not in copies[1].seshat("members").stdout
+    assert not any("refused a peer" in node.server.log.read_text() for node in originals)
+
+
+def test_a_second_process_with_the_same_name_never_counts(network):
+    leader, follower, _ = await_ready(leader_first(await_ready(start_three(network))))
+    twin = copy_of(follower, FOUNDERS)
+    assert is_refused(twin, f"another process already runs as node {follower.id}")
+    assert "peer is down" not in follower.server.log.read_text()
+    follower.server.kill()
+    assert is_refused(twin, "another directory serves as")
+    assert "--force" in offline(follower, "fork", "--yes").stderr
+    await_ready([leader, follower.start()])
+
+
+def test_a_node_that_has_lost_power_returns_at_a_new_ip_address(network):
+    first, second, third = await_ready(start_three(network))
+    third.host.unplug()
+    third.server.kill()
+    third.host = Host(network, third.host.name)
+    await_ready([third.start()])
+    second.server.stop(signal.SIGTERM)
+    assert first.client().set("key", 1)
+
+
+def test_a_node_moves_with_one_command_and_its_old_directory_stays_out(network):
+    first, second, old = await_ready(start_three(network))
+    first.client().set("key", 1)
+    old.server.stop(signal.SIGTERM)
+    moved = copy_of(old, "--advertise-addr=new.test:7379", name="new.test")
+    assert is_refused(moved, "seshat relocate")
+    offline(moved, "relocate", "--yes").check_returncode()
+    assert await_ready([moved.start()])[0].client().get("key") == b"1"
+    assert eventually(lambda: all("new.test:7379" in node.seshat("members").stdout for node in (first, second)), 30, 0.1)
+    for node in moved, first, second:
+        node.server.stop(signal.SIGTERM)
+    await_ready([first.start(), second.start()])
+    assert is_refused(old, "has moved away from kv-3.test:7379")
+
+
+def set_back_leader(network, *flags):
+    """Returns the only node that has the key `kept`, and the two others, which are down."""
+    leader, witness, absent = leader_first(await_ready(start_three(network, *flags)))
+    leader.client().set("early", 1)
+    snapshot = copy_of(leader)
+    absent.server.kill()
+    write_bulk(leader, 50)
+    leader.client().set("kept", 1)
+    assert witness.client().get("kept") == b"1"
+    assert eventually(lambda: witness.of_groups("commit_index") == leader.of_groups("commit_index"))
+    leader.server.kill()
+    leader.data = snapshot.data
+    return witness, [leader, absent]
+
+
+def test_an_old_disk_loses_nothing_while_a_node_with_all_writes_answers(network):
+    witness, others = set_back_leader(network)
+    assert await_ready([witness] + [node.start() for node in others])[1].client().get("kept") == b"1"
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted):
+    witness, others = set_back_leader(network, "--cluster.auto_join=true", "--raft.snapshot_interval_entries=100")
+    network.set_links([witness.host], hosts_of(others), loss_percent=100)
+    await_ready([node.start() for node in others])[0].client().set("other", 1)
+    if is_compacted:  # only a snapshot could reach the witness
+        assert eventually(lambda: write_bulk(others[0], 50) or min(node.of_groups("first_index")[1] for node in others) > 100, 60, 0.2)
+        for node in others:
+            node.server.stop(signal.SIGTERM)
+        await_ready([node.start() for node in others])
+    network.set_links([witness.host], hosts_of(others))
+    for node in witness, *others:
+        assert node.logs("has two histories")
+        with pytest.raises(redis.ResponseError, match="two histories"):
+            node.client().get("kept")
+        assert eventually(lambda node=node: not node.is_ready())
+    for node in witness, *others:
+        assert node.server.stop(signal.SIGTERM) == 0
+        assert sum("two histories" in line and "group=1" in line for line in node.server.log.read_text().splitlines()) == 1
+    offline(witness, "recover", "--yes").check_returncode()
+    await_ready([node.start() for node in (witness, *others)])
+    assert [node.client().mget("kept", "other") for node in (witness, others[0])] == [[b"1", None], [None, b"1"]]
