@@ -770,8 +770,6 @@ class Raft {
   [[nodiscard]] Index handed_out_index() const { return next_write_index_ - 1; }
   // Returns the index up to which this node's log is on disk.
   [[nodiscard]] Index durable_index() const { return durable_index_; }
-  // Returns the index up to which this follower has its leader's entries, on disk or in memory.
-  [[nodiscard]] Index received_index() const { return leader_match_index_; }
   // Returns the highest index known to be committed (Figure 2: commitIndex).
   [[nodiscard]] Index commit_index() const { return commit_index_; }
   // Returns the highest index that the state machine has applied (Figure 2: lastApplied).
@@ -845,7 +843,7 @@ class Raft {
     Index fetch_last_index;               // last index that this disk read may return
     std::deque<InflightAppend> inflight_appends;
     std::size_t inflight_size_bytes = 0;
-    std::uint64_t last_ack_delay_ms = 0;  // how long its last acknowledgement of entries took
+    std::uint64_t last_ack_delay_ms = 0;  // how long its last acknowledgements of entries took
     std::uint64_t acked_round = 0;        // the latest heartbeat round that the peer has answered
     std::uint64_t vote_withhold_ms = 0;   // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;              // the latest commit index sent to the peer
@@ -1041,7 +1039,7 @@ class Raft {
   void advance_leadership_transfer(std::uint64_t elapsed_ms);
 
   // Slow disks
-  [[nodiscard]] std::uint64_t ack_delay_ms(const Peer& peer) const;
+  [[nodiscard]] bool is_faster(const Peer& peer) const;
   [[nodiscard]] bool has_faster_voter() const;
   void note_sync_duration(std::uint64_t duration_ms);
 
@@ -2067,8 +2065,12 @@ inline void Raft::advance_match_index(Peer& peer, const AppendEntriesReply& repl
     peer.next_index = std::max(peer.match_index, match_index) + 1;
     peer.prev_log_term = {};
   }
-  if (!peer.inflight_appends.empty() && peer.inflight_appends.front().last_index <= match_index)
-    peer.last_ack_delay_ms = timeout_clock_at_tick_ms_ - peer.inflight_appends.front().sent_at_ms;
+  if (!peer.inflight_appends.empty() && peer.inflight_appends.front().last_index <= match_index) {
+    // It falls only slowly, because entries that were sent twice are acknowledged without a sync.
+    peer.last_ack_delay_ms =
+        std::max(peer.last_ack_delay_ms * 3 / 4,
+                 timeout_clock_at_tick_ms_ - peer.inflight_appends.front().sent_at_ms);
+  }
   while (!peer.inflight_appends.empty() &&
          peer.inflight_appends.front().last_index <= match_index) {
     peer.inflight_size_bytes -= peer.inflight_appends.front().size_bytes;
@@ -2444,29 +2446,24 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Returns how long `peer` currently takes to receive, sync and acknowledge entries.
-inline std::uint64_t Raft::ack_delay_ms(const Peer& peer) const {
-  if (peer.inflight_appends.empty()) return peer.last_ack_delay_ms;
-  return std::max(peer.last_ack_delay_ms,
-                  timeout_clock_at_tick_ms_ - peer.inflight_appends.front().sent_at_ms);
+// Returns whether `peer` has synced entries that this leader has not, and takes only a fraction of
+// the time that our oldest pending write has waited.
+inline bool Raft::is_faster(const Peer& peer) const {
+  const std::uint64_t waited_ms = timeout_clock_at_tick_ms_ - pending_writes_.front().issued_at_ms;
+  return peer.match_index > durable_index_ && kSlowSyncFactor * peer.last_ack_delay_ms < waited_ms;
 }
 
-// Returns whether some voter is much faster than this leader's oldest pending write.
 inline bool Raft::has_faster_voter() const {
-  const std::uint64_t waited_ms = timeout_clock_at_tick_ms_ - pending_writes_.front().issued_at_ms;
-  return std::any_of(peers_.begin(), peers_.end(), [&](const Peer& peer) {
-    return configuration().is_voter(peer.id) && is_reachable(peer) &&
-           kSlowSyncFactor * ack_delay_ms(peer) < waited_ms;
+  return std::any_of(peers_.begin(), peers_.end(), [this](const Peer& peer) {
+    return configuration().is_voter(peer.id) && is_faster(peer);
   });
 }
 
 // Counts a leader's sync as slow if a majority without the leader is much faster. Any other sync
 // halves the count, so that a few slow syncs among fast ones never add up.
 inline void Raft::note_sync_duration(std::uint64_t duration_ms) {
-  const auto is_faster = [&](const Peer& peer) -> std::uint64_t {
-    return peer.match_index > durable_index_ && kSlowSyncFactor * ack_delay_ms(peer) < duration_ms;
-  };
-  if (duration_ms < kMinSlowSyncMs || value_reached_by_majority(0, is_faster) == 0) {
+  const auto one_if_faster = [this](const Peer& peer) { return is_faster(peer) ? 1U : 0U; };
+  if (duration_ms < kMinSlowSyncMs || value_reached_by_majority(0, one_if_faster) == 0) {
     slow_sync_count_ /= 2;
   } else if (slow_sync_count_++ == 0) {
     first_slow_sync_at_ms_ = timeout_clock_at_tick_ms_;

@@ -88,6 +88,7 @@ TEST_CASE("seeds that once found something break no promise", "[sim][found]") {
       Found{326773174710, "the reply to a request to join came when the node had joined"},
       Found{753693103582, "two leadership transfers undid each other for 30 s"},
       Found{1078071904686, "a snapshot was sent in the term of the next leader"},
+      Found{1000000000000050, "a new leader took followers without its entries for slow disks"},
       Found{1171, "not recorded; members changed"}, Found{1234, "not recorded; members changed"},
       Found{117996598536, "two leaders sent the same snapshot, and it was finished twice"},
       Found{1278, "the simulator expected a leader to step down after its disk had failed"},

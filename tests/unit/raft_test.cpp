@@ -695,7 +695,7 @@ TEST_CASE("... or steps down when nobody takes over, and does not campaign", "[r
   leader.drain();
   for (std::uint64_t round = 1; leader.now < 6'000; ++round) {
     leader.tick_for(100);
-    leader.ack(2, 1, round);  // alive, but it never gets the entry
+    leader.ack(2, 2, round);  // it has the entry, but never campaigns
   }
   CHECK(leader.raft.role() == Role::kFollower);
   leader.sent<RequestVote>();
@@ -710,6 +710,15 @@ bool transfers_within(Solo& leader, std::uint64_t ms, std::uint64_t match) {
     leader.ack(2, match, leader.raft.round_sent());
   }
   return leader.raft.transferring();
+}
+
+TEST_CASE("a leader with a stalled disk stays while its followers are as slow", "[raft]") {
+  Solo leader = leader_of_3();
+  static_cast<void>(leader.raft.propose(leader.now, payload("x")));
+  leader.drain();
+  CHECK_FALSE(transfers_within(leader, 1'500, 1));
+  CHECK_FALSE(transfers_within(leader, 3'000, 2));
+  CHECK(transfers_within(leader, 500, 2));  // now it has waited three times as long
 }
 
 TEST_CASE("a disk that writes a large entry has its time, as long as it is not slower than 4 MB/s",

@@ -129,12 +129,9 @@ inline bool LeaderProgress::would_another_leader_commit(GroupId group, const raf
       continue;
     electors.insert(peer.id);
     have_all_failed = have_all_failed && node.disk_has_stalled;
-    // Release 1.1 reports only the end of its log.
-    const Index received_index =
-        status.received_index != Index{} ? status.received_index : status.last_index;
+    const bool is_syncing = status.last_index > std::max(status.durable_index, peer.match_index);
     const std::uint64_t idle_ms = wait.followers.at(peer.id).idle_ms;
-    if (peer.match_index > raft.commit_index() || received_index > peer.match_index ||
-        idle_ms < timeout_ms) {
+    if (peer.match_index > raft.commit_index() || is_syncing || idle_ms < timeout_ms) {
       receivers.insert(peer.id);
     } else if (!peer.needs_snapshot && !node.disk_low &&
                status.applied_index >= status.commit_index) {

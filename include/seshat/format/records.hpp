@@ -624,8 +624,8 @@ struct GroupStatus {
   // Id of the last Move for which the node has received all rows.
   std::uint64_t received_move_number = 0;
   // The remaining fields were added in release 1.2.
-  Index received_index = {};  // a follower has its leader's entries up to here, perhaps not synced
-  Term commit_term = {};      // the term of the entry at `commit_index`; 0: unknown
+  Index durable_index = {};                  // the log is on disk up to here
+  Term commit_term = {};                     // the term of the entry at `commit_index`; 0: unknown
   std::optional<TermStart> term_start = {};  // the latest one that the node knows
   // The data directory id of a peer that has committed other entries; 0: none.
   std::uint64_t conflicting_incarnation = 0;

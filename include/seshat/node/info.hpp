@@ -286,7 +286,7 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
     group_status.applied_index = raft.last_applied();
     group_status.first_index = log_stats.first_index;
     group_status.last_index = raft.log().last_index();
-    group_status.received_index = raft.received_index();
+    group_status.durable_index = raft.durable_index();
     group_status.log_size_bytes = log_stats.size_bytes;
     if (snapshot) group_status.snapshot_index = snapshot->snapshot.last_included_index;
     group_status.has_lost_acked_entries = raft.has_forgotten();
