@@ -132,3 +132,19 @@ def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted
     offline(witness, "recover", "--yes").check_returncode()
     await_ready([node.start() for node in (witness, *others)])
     assert [node.client().mget("kept", "other") for node in (witness, others[0])] == [[b"1", None], [None, b"1"]]
+
+
+def test_a_disk_from_when_a_node_was_alone_halts_only_that_node(network):
+    [first] = await_ready([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    snapshot = copy_of(first)
+    others = await_ready([Node(network, number, "--join=kv-1.test:7379", f"--advertise-addr=kv-{number}.test:7379").start() for number in (2, 3)])
+    write_bulk(first, 50)
+    first.server.stop(signal.SIGTERM)
+    network.set_links([first.host], hosts_of(others), loss_percent=100)
+    first.data = snapshot.data
+    await_ready([first.start()])
+    network.set_links([first.host], hosts_of(others))
+    assert first.logs("has two histories")
+    with Writer(lambda: [others[0].host.ip]) as writer:  # for longer than the interval of status reports
+        assert eventually(lambda: len(writer.keys) > 200, 30, 0.1)
+    assert others[1].client().exists("bulk:49")

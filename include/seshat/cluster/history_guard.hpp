@@ -39,7 +39,10 @@ class HistoryGuard {
 
   HistoryGuard(const std::map<GroupId, Replica*>& replicas, const Membership& membership,
                SaveTerms save_terms, const Logger& logger)
-      : replicas_(replicas), membership_(membership), save_terms_(std::move(save_terms)), logger_(logger) {}
+      : replicas_(replicas),
+        membership_(membership),
+        save_terms_(std::move(save_terms)),
+        logger_(logger) {}
 
   // Checks a peer's status. Call it before the Raft messages of the same frame are handled.
   void on_peer_status(NodeId peer, const NodeStatus& status) {
@@ -55,10 +58,12 @@ class HistoryGuard {
       }
     }
   }
-  // Adds the history of each group to this node's status.
+  // Adds the history of each group to this node's status. The only voter of a group reports none.
+  // It may be a copy from before the others joined, and one node alone must not halt a cluster.
   void fill_status(NodeStatus& status) const {
     for (GroupStatus& group : status.groups) {
       Replica& replica = *replicas_.at(group.group);
+      if (replica.raft().configuration().voters == std::vector{replica.raft().id()}) continue;
       group.commit_term = replica.commit_position().term;
       if (!replica.history().starts().empty()) group.term_start = replica.history().starts().back();
       if (conflicting_incarnations_.contains(group.group))
