@@ -182,6 +182,7 @@ class Node final : public LocalNode, private LeadershipObserver {
         callbacks_(std::move(callbacks)) {}
 
   [[nodiscard]] Result<void> initialize();
+  [[nodiscard]] Result<void> check_own_ip();
   [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
@@ -323,6 +324,7 @@ inline Result<void> Node::initialize() {
                  {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
   if (Result<void> resolved = cluster_member_.resolve_origin(); !resolved) return resolved;
+  if (Result<void> checked = check_own_ip(); !checked) return checked;
   if (const NodeEnvironment::OpenNetworkFunction open_peer_port =
           std::exchange(environment_.open_network, {})) {
     auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
@@ -342,6 +344,16 @@ inline Result<void> Node::initialize() {
   client_store_.start();
   storage_->start(inbox_);
   return {};
+}
+
+// Returns an error if this node's name belongs to another machine, as on a clone.
+inline Result<void> Node::check_own_ip() {
+  if (!environment_.find_own_ip) return {};
+  NodeIdentity identity = storage_->identity();
+  const Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+  if (!ip) return Error{ip.error().text + ". " + std::string(kCopyAdvice)};
+  identity.own_ip = *ip;
+  return storage_->record_identity(identity);
 }
 
 inline std::unique_ptr<SqlGroup> Node::make_sql_group() {

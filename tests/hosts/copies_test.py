@@ -54,9 +54,19 @@ def test_copies_start_only_as_a_cluster_of_their_own(network):
     assert not any("refused a peer" in node.server.log.read_text() for node in originals)
 
 
+def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network):
+    original = await_ready(start_three(network))[2]
+    clone = copy_of(original, FOUNDERS)
+    original.server.kill()
+    assert is_refused(clone, f"leads to another machine ({original.host.ip})")
+    network.dns.names[original.host.name] = clone.host.ip  # now it is the same node with a new IP address
+    await_ready([clone.start()])
+
+
 def test_a_second_process_with_the_same_name_never_counts(network):
-    leader, follower, _ = await_ready(leader_first(await_ready(start_three(network))))
-    twin = copy_of(follower, FOUNDERS)
+    leader, follower, _ = leader_first(await_ready(start_three(network)))
+    twin = copy_of(follower, FOUNDERS, name=follower.host.name)  # its /etc/hosts gives it the name
+    network.dns.names[follower.host.name] = follower.host.ip
     assert is_refused(twin, f"another process already runs as node {follower.id}")
     assert "peer is down" not in follower.server.log.read_text()
     follower.server.kill()

@@ -37,6 +37,7 @@ struct IdentityChange {
                  ", with its node.id and its address for peers"};
   identity.addr = config.node.advertise_addr;
   identity.relocated_at_ms = std::max(now_ms, identity.relocated_at_ms + 1);
+  identity.own_ip.clear();
   identity.is_copy = false;
   return IdentityChange{identity, "Node " + id + " stays in its cluster, and gets the address " +
                                       identity.addr +
@@ -92,6 +93,7 @@ inline Result<void> check_fork_members(const StoppedNodeSummary& node,
   identity.addr =
       config.node.id == identity.id.value ? config.node.advertise_addr : addrs.at(identity.id);
   identity.fork_addrs = addrs;
+  identity.own_ip.clear();
   identity.is_copy = false;
   return IdentityChange{
       identity, "This directory leaves its cluster for good, and " +

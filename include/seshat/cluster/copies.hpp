@@ -6,10 +6,11 @@
 //
 //   the copy starts ...                          who notices it
 //   under another name                           the copy, before it opens a port
+//   on a machine that does not have the name     the copy, by DNS (peer/own_address.hpp)
 //   under the same name, while the member runs   the peers: the member still answers at that name
 //   under the name that the member has left      the peers: they know a later relocation
 //
-// In each case, the directory does not start again until the operator has said what it is:
+// The directory then does not start until the operator has said what it is:
 //
 //   seshat relocate   it is the member, which has moved
 //   seshat fork       it becomes part of a new cluster, together with the other copies
@@ -59,9 +60,10 @@ inline constexpr std::string_view kCopyAdvice =
       is_listed && std::ranges::all_of(record.members, [&](const auto& member) {
         return member.first == identity.id || member.second.state == MemberState::kRemoved;
       });
-  // Before release 1.2, only the membership record had the name.
+  // Before release 1.2, only the membership record had the name. A recovered node may take any.
+  const bool is_recovered = is_alone && !record.previous_cluster_id.empty();
   const std::string& name =
-      identity.addr.empty() && is_listed && !is_alone ? self->second.addr : identity.addr;
+      identity.addr.empty() && is_listed && !is_recovered ? self->second.addr : identity.addr;
   const std::optional<HostPort> host_port = split_host_port(name);
   if (!host_port || node.advertise_addr.empty() || node.advertise_addr == name ||
       (identity.cluster_id.empty() && !is_listed))

@@ -518,6 +518,7 @@ struct NodeIdentity {
   std::uint64_t relocated_at_ms = 0;  // Unix time of the last `seshat relocate`; 0: never
   bool is_copy = false;  // a peer has found that another directory has this node's identity
   std::map<NodeId, std::string> fork_addrs = {};  // the peer addresses that `seshat fork` has set
+  std::string own_ip = {};  // where `addr` led at the last start, if that was this node's machine
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;

@@ -451,6 +451,7 @@ inline Result<void> ClusterMember::resolve_origin() {
   NodeIdentity new_identity = identity;
   new_identity.origin = reconciled_origin->origin;
   if (!membership_.self().addr.empty()) new_identity.addr = membership_.self().addr;
+  if (new_identity.addr != identity.addr) new_identity.own_ip.clear();
   if (Result<void> recorded = storage.record_identity(new_identity); !recorded) return recorded;
   membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
                                     reconciled_origin->origin.initial_member_incarnations);

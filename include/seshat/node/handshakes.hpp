@@ -40,7 +40,7 @@ class Handshakes {
   static constexpr std::uint64_t kCopyCheckTimeoutMs = 3'000;
 
   void answer(const Hello& hello, const SendReply& send_reply);
-  void refuse_copy(const Hello& hello, const SendReply& send_reply);
+  void refuse_copy(const Hello& hello, bool is_certain, const SendReply& send_reply);
   void stop_as_copy(const std::string& reason);
   void log_refused_peer(const Hello& hello, const std::string& reason);
 
@@ -58,8 +58,11 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
     return answer(hello, send_reply);
   const auto on_reply = [this, hello, send_reply](const Result<CallReply>& reply) {
     const bool is_copy = reply && reply->hello && are_different_runs(*reply->hello, hello);
-    environment_.post([this, hello, send_reply, is_copy] {
-      if (is_copy) return refuse_copy(hello, send_reply);
+    // Release 1.1 does not say who answers. Such an answer is not from a process with a run id.
+    const bool may_be_copy =
+        reply && !reply->hello && reply->status == CallStatus::kRefused && hello.run_id != 0;
+    environment_.post([this, hello, send_reply, is_copy, may_be_copy] {
+      if (is_copy || may_be_copy) return refuse_copy(hello, is_copy, send_reply);
       answer(hello, send_reply);
     });
   };
@@ -68,13 +71,15 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
                               on_reply);
 }
 
-inline void Handshakes::refuse_copy(const Hello& hello, const SendReply& send_reply) {
+inline void Handshakes::refuse_copy(const Hello& hello, bool is_certain,
+                                    const SendReply& send_reply) {
   const std::string reason =
       "another process already runs as node " + std::to_string(hello.node_id.value) + " at " +
       membership_.peer_addr(hello.node_id) + ", so this one has a copy of its data";
   log_refused_peer(hello, reason);
-  send_reply(
-      {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_copy = true});
+  send_reply({.reason = reason,
+              .receiver_hello = member_.make_local_hello(),
+              .is_dialer_copy = is_certain});
 }
 
 inline void Handshakes::answer(const Hello& hello, const SendReply& send_reply) {
@@ -121,7 +126,9 @@ inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
 }
 
 inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_reply) {
-  if (refusal_reply.is_dialer_copy) return stop_as_copy(refusal_reply.reason);
+  if (refusal_reply.is_dialer_copy &&
+      refusal_reply.receiver_hello.cluster_id == membership_.cluster_id())
+    return stop_as_copy(refusal_reply.reason);
   if (refusal_reply.receiver_hello.node_id == peer)
     membership_.on_refused_by_peer(refusal_reply.receiver_hello);
   if (refusal_reply.is_dialer_removed && !std::exchange(member_.was_removed_, true)) {

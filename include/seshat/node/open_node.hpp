@@ -18,6 +18,7 @@
 #include "seshat/node.hpp"
 #include "seshat/node/environment.hpp"
 #include "seshat/node/local_node.hpp"
+#include "seshat/peer/own_address.hpp"
 #include "seshat/script/availability.hpp"
 
 namespace seshat {
@@ -87,6 +88,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
     return Error{node_detail::kScriptAddressSpaceError};
   };
   if (config.listens_for_peers()) {
+    environment.find_own_ip = &peer_detail::find_own_ip;
     environment.open_network = [&](const NetworkSettings& settings, PeerEvents& events) {
       return open_network(
           config, security,
