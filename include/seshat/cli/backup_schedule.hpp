@@ -138,6 +138,12 @@ inline Result<void> prune_wal_archive(const std::string& archive_dir,
   if (node_archive_folders->empty())
     return Error{archive_dir + " has no WAL of this cluster: check --archive"};
   for (const std::string& folder : *node_archive_folders) {
+    // A link could lead to the WAL of a running server.
+    for (const std::string& path :
+         {backup::join_path(archive_dir, wal_origin->history_id), folder}) {
+      if (std::error_code ignored; std::filesystem::is_symlink(path, ignored))
+        return Error{path + " is a link, and no WAL is deleted through links"};
+    }
     const auto file_names = backup::list_folder(folder);
     if (!file_names) return file_names.error();
     for (const std::string& name : *file_names) {

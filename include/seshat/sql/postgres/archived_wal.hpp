@@ -49,6 +49,15 @@ namespace seshat::postgres {
   return paths;
 }
 
+// Returns up to 1 MB of a file in the archive, or "" if it can't be read. Others may write there,
+// so this follows no link, and waits for no pipe.
+[[nodiscard]] inline std::string read_small_archive_file(const std::string& path) {
+  const FileHandle file(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK));
+  std::string text(std::clamp<off_t>(::lseek(file.fd(), 0, SEEK_END), 0, 1 << 20), '\0');
+  text.resize(std::max<ssize_t>(::pread(file.fd(), text.data(), text.size(), 0), 0));
+  return text;
+}
+
 // A reader of archived PostgreSQL WAL. It combines the archive folders of all nodes to bridge gaps
 // and damage.
 class WalArchiveReader {
@@ -153,7 +162,7 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
   std::map<std::uint32_t, std::map<TimelineSwitchPoints, int>> history_votes_by_timeline;
   std::set<std::uint32_t> timelines;
   for (const std::string& folder : folders) {
-    const std::string end_marker_text = read_file_or_empty(folder + "/end");
+    const std::string end_marker_text = read_small_archive_file(folder + "/end");
     if (const auto words = split(end_marker_text, " "); words.size() == 2)
       reader.archive_end_position_ = std::max(reader.archive_end_position_,
                                               {parse_uint_or_zero(words[0]), parse_lsn(words[1])});
@@ -167,7 +176,7 @@ inline Result<WalArchiveReader> WalArchiveReader::open(const std::vector<std::st
       }
       const TimelineSwitchPoints switch_points =
           name == history_file_name(timeline)
-              ? parse_timeline_history(read_file_or_empty(backup::join_path(folder, name)))
+              ? parse_timeline_history(read_small_archive_file(backup::join_path(folder, name)))
               : TimelineSwitchPoints();
       if (!switch_points.empty()) ++history_votes_by_timeline[timeline][switch_points];
     }

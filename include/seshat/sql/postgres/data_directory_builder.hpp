@@ -39,6 +39,7 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/sql/group.hpp"
 #include "seshat/sql/postgres.hpp"
+#include "seshat/sql/postgres/backup_unpacker.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
@@ -48,21 +49,6 @@
 #include "seshat/sql/postgres/wal_files.hpp"
 
 namespace seshat::postgres {
-
-// Returns the tar command that unpacks a backup from standard input into `folder`.
-[[nodiscard]] inline std::vector<std::string> tar_extract_command(const PostgresHome& home,
-                                                                  const std::string& folder) {
-  const char* tar_path = ::access("/usr/bin/tar", X_OK) == 0 ? "/usr/bin/tar" : "/bin/tar";
-  return {tar_path,
-          "-x",
-          "-m",
-          "-B",
-          "--ignore-zeros",
-          "-f",
-          "-",
-          "-C",
-          home.path_for_subprocess(folder)};
-}
 
 // Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
 class DataDirectoryBuilder {
@@ -114,8 +100,7 @@ class DataDirectoryBuilder {
       const Result<void> create_result = home_.contains(backup::kRestoredSqlFileName)
                                              ? unpack_restored_backup()
                                              : create_with_initdb();
-      for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
-        home_.remove_all("next/" + std::string(name));
+      home_.remove_all("next/" + std::string(backup::kWalOriginFileName));
       const Result<void> synced =
           create_result ? run_program("initdb", {"--sync-only", pgdata_option()}) : create_result;
       return synced ? Result<Lsn>(0) : synced.error();
@@ -162,10 +147,16 @@ class DataDirectoryBuilder {
   }
 
   [[nodiscard]] Result<void> unpack_restored_backup() {
-    home_.make_directory("next");
-    return postgres::run_program(
-        home_, {tar_extract_command(home_, "next"), std::string(backup::kRestoredSqlFileName)},
-        is_cancelled_);
+    BackupUnpacker unpacker(home_, "next");
+    const FileHandle file = home_.open_file(backup::kRestoredSqlFileName, O_RDONLY);
+    for (std::string chunk(1 << 20, '\0'); !is_cancelled_;) {
+      const ssize_t size = ::read(file.fd(), chunk.data(), chunk.size());
+      if (size < 0) return error_from_errno("the restored backup can't be read");
+      if (size == 0) return unpacker.finish();
+      Result<void> added = unpacker.add({chunk.data(), static_cast<std::size_t>(size)});
+      if (!added) return added;
+    }
+    return Error{"it was cancelled"};
   }
 
   // Creates a new database with initdb, and installs Seshat's schema. Uses the C collation, because

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
-//   unpack_backup_chunk() ...   tar unpacks the backup into sql/data
+//   unpack_backup_chunk() ...   unpacks the backup into sql/data, without its settings
 //   replay_wal_and_finish()     replays the WAL, checks that each database opens, writes sql/copy
 //
 // WAL from the archive is supplied on demand, so the disk holds only a few WAL files at a time.
@@ -20,6 +20,7 @@
 #include "seshat/base/calendar.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/sql/postgres/archived_wal.hpp"
+#include "seshat/sql/postgres/backup_unpacker.hpp"
 #include "seshat/sql/postgres/data_directory_builder.hpp"
 
 namespace seshat::postgres {
@@ -49,9 +50,13 @@ class DatabaseRestorer {
   // Prepares a restore into `home`. Reads only `archive_dir` and `postgres_dir` from `config`.
   DatabaseRestorer(PostgresHome home, const Config::Sql& config)
       : home_(std::move(home)), config_(config) {}
+  DatabaseRestorer(const DatabaseRestorer&) = delete;
+  DatabaseRestorer& operator=(const DatabaseRestorer&) = delete;
 
   // Unpacks the next bytes of the backup (backup/sql_file.hpp).
-  [[nodiscard]] Result<void> unpack_backup_chunk(std::string_view bytes);
+  [[nodiscard]] Result<void> unpack_backup_chunk(std::string_view bytes) {
+    return unpacker_.add(bytes);
+  }
   // Completes the restore, replaying archived WAL up to the time `until_us`. If `until_us` is
   // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
   // can't be opened is not an error. Returns the time of the last commit replayed from the
@@ -67,8 +72,6 @@ class DatabaseRestorer {
   }
 
  private:
-  // Closes tar's input, and waits until tar has unpacked the backup.
-  [[nodiscard]] Result<void> finish_unpacking();
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
   // Runs PostgreSQL's recovery. If `target_commit_` is set, the replay stops there.
@@ -99,8 +102,7 @@ class DatabaseRestorer {
   const Config::Sql& config_;
   std::string bin_dir_;
   std::vector<std::string> unusable_databases_;
-  std::optional<Subprocess> tar_process_;
-  std::optional<Socket> tar_input_socket_;
+  BackupUnpacker unpacker_{home_, "data"};
   std::optional<WalArchiveReader> archive_reader_;
   Lsn backup_end_lsn_ = 0;
   WalArchiveReader::Record target_commit_;  // the last commit to replay from the archive, if any
@@ -112,37 +114,9 @@ class DatabaseRestorer {
 // Bodies
 // =================================================================================================
 
-inline Result<void> DatabaseRestorer::unpack_backup_chunk(std::string_view bytes) {
-  if (!tar_process_) {
-    std::array<int, 2> socket_fds{};
-    if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
-      return error_from_errno("tar can't be started");
-    tar_input_socket_.emplace(FileHandle(socket_fds[0]));
-    const FileHandle child_socket(socket_fds[1]);
-    home_.make_directory("data");
-    tar_process_.emplace(home_, Subprocess::Options{.arguments = tar_extract_command(home_, "data"),
-                                                    .stdin_fd = socket_fds[1]});
-    // Wait until tar has started and inherited its socket. send_signal() does the waiting; signal 0
-    // has no effect.
-    tar_process_->send_signal(0);
-  }
-  if (tar_input_socket_->write(bytes)) return {};
-  const Result<void> exit_result = finish_unpacking();
-  return exit_result ? Error{"tar has ended early"} : exit_result;
-}
-
-inline Result<void> DatabaseRestorer::finish_unpacking() {
-  tar_input_socket_->half_close();
-  const Result<void> exit_result =
-      tar_process_->wait_for_exit(std::chrono::hours(1)).value_or(Error{"tar does not end"});
-  return exit_result ? exit_result
-                     : Error{"the SQL database can't be written to " + home_.absolute_path("data") +
-                             "; is its disk full? " + exit_result.error().text};
-}
-
 inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
     std::uint64_t backup_taken_at_ms, std::optional<std::uint64_t> until_us, bool force) {
-  Result<void> result = finish_unpacking();
+  Result<void> result = unpacker_.finish();
   if (!result) return result.error();
   const auto installation =
       find_installation(config_.postgres_dir,
@@ -159,8 +133,7 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
   if (result) result = replay_wal();
   if (result) result = verify_databases(force);
   for (const char* name : {"script", "databases", "answers"}) home_.remove_all(name);
-  for (const std::string_view name : {backup::kSqlTrailerFileName, backup::kWalOriginFileName})
-    home_.remove_all("data/" + std::string(name));
+  home_.remove_all("data/" + std::string(backup::kWalOriginFileName));
   if (result)
     result = run_program(
         home_,
@@ -234,7 +207,8 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   constexpr std::string_view kWalRequestPrefix = "seshat needs ";
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
-      "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n";
+      "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n"
+      "search_path = pg_catalog\n";  // our queries must not call functions of the backup's users
   Result<void> result;
   if (target_commit_.committed_at_us != 0) {
     const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.start_lsn);

@@ -56,8 +56,6 @@ class Subprocess {
     int stdout_fd = -1;                  // file descriptor for stdout; -1: use `on_output_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_output_line = {};
-    // File descriptor for stdin; -1: use `stdin_file`.
-    int stdin_fd = -1;
   };
 
   Subprocess(const PostgresHome& home, Options options)
@@ -181,11 +179,15 @@ class Subprocess {
   // Passes a line of the program's output to `on_output_line`, and remembers the line if it may
   // explain a failure.
   void handle_output_line(const std::string& line) {
-    constexpr std::array kErrorMarkers = {"FATAL: ",       "PANIC: ",
-                                          "error: ",       "tar: ",
-                                          "cp: ",          "outside the valid range",
-                                          "requires a ",   "terminated by signal",
-                                          "invalid value", "unrecognized configuration"};
+    constexpr std::array kErrorMarkers = {"FATAL: ",
+                                          "PANIC: ",
+                                          "error: ",
+                                          "cp: ",
+                                          "outside the valid range",
+                                          "requires a ",
+                                          "terminated by signal",
+                                          "invalid value",
+                                          "unrecognized configuration"};
     // Substrings of error messages that do not explain why the program has failed. These errors
     // follow from another error, or concern only one client.
     constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
@@ -216,7 +218,7 @@ class Subprocess {
     }
     SpawnPlan plan{to_c_string_array(options_.arguments),
                    to_c_string_array(environment_variables),
-                   {{{options_.stdin_fd >= 0 ? options_.stdin_fd : input.fd(), 0},
+                   {{{input.fd(), 0},
                      {options_.stdout_fd >= 0 ? options_.stdout_fd : output.fd(), 1},
                      {output.fd(), 2},
                      {home_.lock_fd(), PostgresHome::kInheritedLockFd},
