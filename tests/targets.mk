@@ -65,7 +65,7 @@ $(CURDIR)/build/releases/%/seshat:
 .PHONY: upgrade-test
 upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE)
 	@SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(TEST_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[.upgrade]')
-	@$(if $(TEST),,SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(call long_tests,tests/sql/releases_test.py))
+	@$(if $(TEST),,SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(call long_tests,tests/sql/releases_test.py tests/security))
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
 .PHONY: bench
@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring page readme redis shards sql
+SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring page readme redis security shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
@@ -90,7 +90,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
-clients-test: $(SHIMS)
+clients-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(IS_LONG),shards-test hosts-test): app-packages
@@ -175,7 +175,7 @@ coverage:
 	@$(MAKE) VARIANT=coverage CXX=$(CLANGXX) coverage-report
 
 coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $(SHIMS)
-	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging backup clients monitoring redis shards sql) \
+	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging backup clients monitoring redis security shards sql) \
 	  -m 'not long and not alone') || status=$$?; $(PYTHON) scripts/coverage $^; exit $$status
 
 # ---- Everything CI checks ------------------------------------------------------------------------

@@ -26,11 +26,13 @@
 #include <cstring>
 #include <ctime>
 #include <fstream>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
 #include <utility>
+#include <vector>
 
 #ifdef SESHAT_WITH_TLS
 #include <openssl/bio.h>
@@ -92,10 +94,11 @@ class Context {
   // Makes a server refuse clients whose list of ALPN protocols lacks `name`. Clients without ALPN
   // are accepted. Call this function after load(). `name` must outlive the context.
   void require_alpn_protocol(const char* name);
-  // Returns a warning if load() found that our certificate expires within kExpiryWarningDays.
+  // Returns a warning if certificate_expires_at_secs() was within kExpiryWarningDays at load().
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
-  // Returns the time at which our certificate expires, in seconds since 1970, or 0 without a
-  // certificate.
+  // Returns the time at which handshakes begin to fail, in seconds since 1970, or 0 without a
+  // certificate. That is when our certificate or one of its issuers expires, or the last of the
+  // authorities that verify the other side.
   [[nodiscard]] std::int64_t certificate_expires_at_secs() const {
     return certificate_expires_at_secs_;
   }
@@ -113,6 +116,7 @@ class Context {
   // Loads the CA certificates from `file`, and sets how the peer's certificate is verified.
   [[nodiscard]] std::optional<PemFileProblem> load_ca_certificates(
       const PemFile& file, PeerVerification peer_verification);
+  void find_expiry(const PemFiles& files, PeerVerification peer_verification);
 
   std::shared_ptr<NativeContext> native_handle_;
   Role role_ = Role::kServer;
@@ -239,6 +243,33 @@ inline std::optional<std::string> why_outside_validity_period(const X509* certif
   return std::nullopt;
 }
 
+// A certificate, and the file that contains it.
+struct LoadedCertificate {
+  X509* x509;
+  const PemFile* file;
+};
+
+inline bool expires_earlier(const LoadedCertificate& a, const LoadedCertificate& b) {
+  return ASN1_TIME_compare(X509_get0_notAfter(a.x509), X509_get0_notAfter(b.x509)) < 0;
+}
+
+// Returns the certificate that expires first in the chain from `certificate` through `issuers`.
+// A renewed or cross-signed authority gives several chains. The one that lasts longest counts.
+// NOLINTNEXTLINE(misc-no-recursion): each level has fewer issuers
+inline LoadedCertificate first_to_expire(LoadedCertificate certificate,
+                                         std::vector<LoadedCertificate> issuers) {
+  const auto has_signed = [&](const LoadedCertificate& issuer) {
+    return X509_check_issued(issuer.x509, certificate.x509) == X509_V_OK &&
+           X509_verify(certificate.x509, X509_get0_pubkey(issuer.x509)) == 1;
+  };
+  std::vector<LoadedCertificate> signers = issuers;
+  std::erase_if(signers, std::not_fn(has_signed));
+  std::erase_if(issuers, has_signed);
+  if (signers.empty()) return certificate;
+  for (LoadedCertificate& signer : signers) signer = first_to_expire(signer, issuers);
+  return std::min(certificate, std::ranges::max(signers, expires_earlier), expires_earlier);
+}
+
 // Gives OpenSSL an empty passphrase, so that an encrypted key is refused without a prompt.
 inline int empty_passphrase_callback(char*, int, int, void*) { return 0; }
 
@@ -268,7 +299,43 @@ inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role r
   if (role == Role::kServer || has_certificate) {
     if (auto problem = load_certificate_and_key(files)) return problem;
   }
-  return load_ca_certificates(files.ca_certificates, peer_verification);
+  if (auto problem = load_ca_certificates(files.ca_certificates, peer_verification)) return problem;
+  if (has_certificate) find_expiry(files, peer_verification);
+  return std::nullopt;
+}
+
+inline void Context::find_expiry(const PemFiles& files, PeerVerification peer_verification) {
+  SSL_CTX* context = native_handle_.get();
+  std::vector<detail::LoadedCertificate> authorities;
+  const auto* trusted = X509_STORE_get0_objects(SSL_CTX_get_cert_store(context));
+  for (int i = 0; i < sk_X509_OBJECT_num(trusted); ++i) {
+    if (X509* authority = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(trusted, i)))
+      authorities.push_back({authority, &files.ca_certificates});
+  }
+  std::vector<detail::LoadedCertificate> issuers = authorities;
+  STACK_OF(X509)* intermediates = nullptr;
+  SSL_CTX_get0_chain_certs(context, &intermediates);
+  for (int i = 0; i < sk_X509_num(intermediates); ++i)
+    issuers.push_back({sk_X509_value(intermediates, i), &files.certificate});
+  X509* own_certificate = SSL_CTX_get0_certificate(context);
+  auto first = detail::first_to_expire({own_certificate, &files.certificate}, issuers);
+  if (peer_verification != PeerVerification::kNone && !authorities.empty()) {
+    for (auto& authority : authorities) authority = detail::first_to_expire(authority, issuers);
+    first = std::min(first, std::ranges::max(authorities, detail::expires_earlier),
+                     detail::expires_earlier);
+  }
+  ERR_clear_error();
+  const ASN1_TIME* not_after = X509_get0_notAfter(first.x509);
+  int days_left = 0;
+  int secs_left = 0;
+  if (ASN1_TIME_diff(&days_left, &secs_left, nullptr, not_after) != 1) return;
+  certificate_expires_at_secs_ = std::time(nullptr) + std::int64_t{days_left} * 86'400 + secs_left;
+  if (days_left >= kExpiryWarningDays) return;
+  const std::string what =
+      first.x509 == own_certificate ? "the certificate" : "the certificate of an authority";
+  expiry_warning_ =
+      PemFileProblem{*first.file, what + " expires on " + detail::format_utc_time(not_after) +
+                                      "; replace it, and send SIGHUP to this node"};
 }
 
 // Installs the ALPN callback. In the client's list, a length byte precedes each name (RFC 7301).
@@ -303,20 +370,6 @@ inline std::optional<PemFileProblem> Context::load_certificate_and_key(const Pem
   const X509* own_certificate = SSL_CTX_get0_certificate(context);
   if (auto why = detail::why_outside_validity_period(own_certificate)) {
     return PemFileProblem{certificate, *why};
-  }
-  int remaining_days = 0;
-  int remaining_secs = 0;
-  if (ASN1_TIME_diff(&remaining_days, &remaining_secs, nullptr,
-                     X509_get0_notAfter(own_certificate)) == 1) {
-    certificate_expires_at_secs_ =
-        std::time(nullptr) + std::int64_t{remaining_days} * 86'400 + remaining_secs;
-  }
-  std::time_t expiry_warning_cutoff = std::time(nullptr) + std::time_t{kExpiryWarningDays} * 86'400;
-  if (X509_cmp_time(X509_get0_notAfter(own_certificate), &expiry_warning_cutoff) < 0) {
-    expiry_warning_ = PemFileProblem{
-        certificate, "the certificate expires on " +
-                         detail::format_utc_time(X509_get0_notAfter(own_certificate)) +
-                         "; replace it, and send SIGHUP to this node"};
   }
   ERR_clear_error();
   const bool is_key_loaded =

@@ -502,7 +502,7 @@ class MetricsPageWriter {
     write_gauge("process_start_time_seconds", "When this process started, since 1970",
                 metrics_.started_at_secs);
     writer_.begin_metric("seshat_certificate_expiry_timestamp_seconds", "gauge",
-                         "When a certificate of this node expires, since 1970");
+                         "When a certificate of this node or its authority expires, since 1970");
     const auto write_certificate_expiry = [&](std::string_view certificate_use,
                                               std::int64_t expires_at_secs) {
       if (expires_at_secs == 0) return;

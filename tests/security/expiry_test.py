@@ -1,0 +1,47 @@
+"""The metric and the warning for certificates that expire."""
+
+import http.client
+import re
+import time
+
+import pytest
+from nodes import HOST, Node, await_writer
+from ports import free_port
+
+from .certificates import file_flags, issue
+
+
+def days_left(folder, chain, authorities, use="peers", *flags):
+    """Starts a node with these certificates, and returns what its metric says."""
+    (folder / "node.crt").write_text(chain)
+    (folder / "ca.crt").write_text(authorities)
+    files = file_flags(folder, "peer_tls.") if use == "peers" else [f"--client.tls_port={free_port()}", *file_flags(folder, "client.tls_")]
+    with Node(1, folder, *files, *flags) as node:
+        await_writer([node])
+        connection = http.client.HTTPConnection(HOST, node.http_port)
+        connection.request("GET", "/metrics")
+        expiry = re.search(rf'^seshat_certificate_expiry.*"{use}".* (\S+)$', connection.getresponse().read().decode(), re.MULTILINE)
+    days = round((float(expiry[1]) - time.time()) / 86400)
+    assert ("expires on" in node.log.read_text()) == (days < 14)
+    return days
+
+
+@pytest.mark.parametrize("use", ["peers", "clients"])
+@pytest.mark.parametrize("days", [(3, 50, 60), (50, 3, 60), (50, 60, 3)], ids=["root", "intermediate", "own"])
+def test_the_first_expiry_in_the_chain_counts(folder, use, days):
+    root = issue(folder, "root", days=days[0])
+    intermediate = issue(folder, "intermediate", "root", days[1], is_authority=True)
+    assert days_left(folder, issue(folder, "node", "intermediate", days[2]) + intermediate, root, use) == 3
+
+
+@pytest.mark.parametrize("old", ["root", "other"], ids=["renewed", "replaced"])
+def test_an_authority_that_is_no_longer_needed_does_not_count(folder, old):
+    authorities = issue(folder, old, days=3) + issue(folder, "root", days=90)
+    assert days_left(folder, issue(folder, "node", "root"), authorities) == 90
+
+
+@pytest.mark.parametrize(("verifies", "days"), [("yes", 3), ("no", 365)])
+def test_the_authority_of_clients_counts_if_they_are_verified(folder, verifies, days):
+    issue(folder, "public")
+    chain, authority = issue(folder, "node", "public"), issue(folder, "of-clients", days=3)
+    assert days_left(folder, chain, authority, "clients", f"--client.tls_auth_clients={verifies}") == days
