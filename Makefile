@@ -1,6 +1,6 @@
 # Seshat. `make help` lists the usual targets; everything that is built goes under build/.
 #
-#   make TLS=no             without OpenSSL, and so without TLS for clients
+#   make TLS=no             without OpenSSL, and so without TLS for clients or cluster.secret
 #   make HTTP=no            without libmicrohttpd, and so without metrics, health probes and the live page
 #   make LUA=no             without Lua, and so without scripts (EVAL)
 #   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
@@ -138,7 +138,7 @@ build/packages.mk: scripts/find-packages $(PC_FILES)
 	@mkdir -p $(@D)
 	@{ echo "PKG_SEARCHED := $(PKG_SEARCH)"; $< '$(PKG_CONFIG)' $(REQUIRED); } > $@
 
-# Clients can use TLS if OpenSSL is installed.
+# TLS for clients, and the secret of a cluster, need OpenSSL.
 TLS ?= $(if $(OPENSSL_LIBS),yes,no)
 # Metrics and health probes are served over HTTP if libmicrohttpd is installed.
 HTTP ?= $(if $(HTTP_LIBS),yes,no)

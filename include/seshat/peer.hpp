@@ -25,8 +25,8 @@
 // Dialing:  attempts are 100 ms to 1 s apart. A peer that connects to this node is dialed at once.
 //           One line is logged when a peer comes up, goes down, refuses this node or stays
 //           unreachable.
-// Security: PeerOptions::security can enable mutual TLS and a shared secret (peer/credentials.hpp).
-//           Both protect streams, calls and snapshots. Input is untrusted, so a malformed or
+// Security: a shared secret or certificates enable mutual TLS (peer/authentication.hpp).
+//           It protects streams, calls and snapshots. Input is untrusted, so a malformed or
 //           oversized frame ends its stream. At most one such fault is logged per second. At most
 //           16 streams may wait for their handshake, and connections are limited (peer/port.hpp).
 // Threads:  any thread may call set_hello, set_security, disconnect, send_encoded_message_now,
@@ -98,6 +98,7 @@ class GrpcNetwork final : public Network {
   // ---- See Network (peer/network.hpp) and its base classes
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
+  void set_cluster_version(ClusterVersion version) override { core_->cluster_version = version; }
   void set_peers(const std::map<NodeId, std::string>& peer_addrs) override;
   // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
   // counted.
@@ -328,6 +329,11 @@ inline void tick_all_streams(NetworkCore& core) {
          std::ranges::all_of(core.list_streams(core.incoming_streams), is_established);
 }
 
+inline void load_security(NetworkCore& core, PeerSecurity security) {
+  if (const Result<void> loaded = core.credentials.load(std::move(security)); !loaded)
+    core.log_repeated_fault("keeps its old secrets and certificates: " + loaded.error().text, {});
+}
+
 // Runs the timer thread, which ticks all streams and dials peers, until GrpcNetwork is destroyed.
 inline void run_timer_thread(NetworkCore& core) {
   name_this_thread("peer-timer");
@@ -343,7 +349,9 @@ inline void run_timer_thread(NetworkCore& core) {
     core.state_changed.wait_until(lock, next_tick_at,
                                   [&] { return core.should_wake_timer || core.is_stopping(); });
     core.should_wake_timer = false;
+    std::optional<PeerSecurity> security = std::exchange(core.security_to_load, std::nullopt);
     lock.unlock();
+    if (security) load_security(core, *std::move(security));
     // Read the clock even when idle. Otherwise now_ms() would mistake the long gap between calls
     // for a pause of the process.
     (void)core.now_ms();
@@ -379,6 +387,8 @@ inline Result<std::unique_ptr<GrpcNetwork>> GrpcNetwork::start(PeerOptions optio
                                                                const Logger& log) {
   std::unique_ptr<GrpcNetwork> network(
       new GrpcNetwork(std::make_shared<peer_detail::NetworkCore>(std::move(options), events, log)));
+  const Result<void> loaded = network->core_->credentials.load(network->core_->options.security);
+  if (!loaded) return loaded.error();
   if (const Result<void> listen_result = network->listener_->start(); !listen_result) {
     return Error{"can't listen on " + network->core_->options.listen_addr +
                  " for peers: " + listen_result.error().text +
@@ -512,7 +522,9 @@ inline std::shared_ptr<SnapshotTransfer> GrpcNetwork::send_snapshot(
 }
 
 inline void GrpcNetwork::set_security(PeerSecurity security) {
-  core_->security.set(std::move(security));
+  const std::lock_guard lock(core_->mutex);
+  core_->security_to_load = std::move(security);
+  core_->wake_timer_locked();
 }
 
 inline bool GrpcNetwork::is_connected(NodeId id) const {
@@ -549,6 +561,7 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
   options.self = settings.self;
   options.listen_addr = config.node.internal_addr;
   options.security = security;
+  options.cluster_version = settings.cluster_version;
   options.handshake_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
   options.limits.max_configured_message_bytes = std::max<std::size_t>(
       options.limits.max_configured_message_bytes, settings.max_operation_size_bytes + (1U << 16));

@@ -14,13 +14,13 @@ std::size_t open_files(Cluster& cluster, int node) {
   return count_files("/proc/" + std::to_string(cluster.process(node).pid()) + "/fd");
 }
 
-// Connections that begin HTTP/2, and make no call.
+// Connections that begin a TLS handshake, and never finish it.
 std::vector<Client> flood(Port port, std::size_t count) {
   using namespace std::string_view_literals;
   std::vector<Client> strangers;
   while (strangers.size() < count) {
     Client& stranger = strangers.emplace_back(port);
-    const std::string_view preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"sv;
+    const std::string_view preface = "\x16\x03\x01"sv;
     (void)::send(stranger.fd(), preface.data(), preface.size(), MSG_NOSIGNAL);
   }
   return strangers;

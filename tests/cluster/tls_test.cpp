@@ -552,7 +552,8 @@ TEST_CASE(
   CHECK(cluster.log_contains(1,
                              "refused a node: the TLS handshake failed: the other node's "
                              "certificate is not accepted"));
-  check_cannot_join(cluster, 5, "perhaps it speaks TLS: then this node needs peer_tls too");
+  check_cannot_join(cluster, 5,
+                    "perhaps it speaks TLS: then this node needs the secret or peer_tls too");
   CHECK(cluster.log_contains(1, "does not speak TLS"));
   CHECK(std::ranges::count(cluster.log(1), '\n') < 30);
   // Node 6 has a valid certificate.
@@ -656,6 +657,7 @@ TEST_CASE("nodes refuse a certificate with another host name, until that is corr
 }
 
 TEST_CASE("a node without the cluster's secret is refused, and both sides log why", "[waits]") {
+  if (cannot_run()) return;
   const std::string secret = "the-secret-of-this-cluster";
   const TemporaryDir dir;
   const std::string file = (dir.path() / "secret").string();
@@ -670,10 +672,10 @@ TEST_CASE("a node without the cluster's secret is refused, and both sides log wh
   CHECK(cluster.settled());
   CHECK(cluster.client(leader).ask("SET", "k", "v") == "+OK");
   cluster.set_settings(4, {{"cluster.secret", "\"some-other-secret,wrong\""}});
-  check_cannot_join(cluster, 4, "sent a wrong secret");
-  CHECK(cluster.log_contains(1, "refused a node: the calling node sent a wrong secret"));
-  check_cannot_join(cluster, 5, "sent no secret, but this cluster has one");
-  CHECK(cluster.log_contains(1, "refused a node: the calling node sent no secret"));
+  check_cannot_join(cluster, 4, "both nodes need the same secret");
+  CHECK(cluster.log_contains(1, "refused a node: the TLS handshake failed"));
+  check_cannot_join(cluster, 5, "this node needs the secret");
+  CHECK(cluster.log_contains(1, "refused a node: the other node does not speak TLS"));
   cluster.set_settings(6, {{"cluster.secret_file", quoted(file)}});
   cluster.join(6, 1);
   CHECK(cluster.has_members({1, 2, 3, 6}));
@@ -682,8 +684,8 @@ TEST_CASE("a node without the cluster's secret is refused, and both sides log wh
   cluster.kill(other);
   cluster.set_settings(other, {{"cluster.secret", "\"\""}});
   cluster.start(other);
-  CHECK(cluster.log_contains(other, "a peer refuses this node"));
-  CHECK(cluster.log_contains(other, "sent a secret, but the called node has none"));
+  CHECK(cluster.log_contains(other, "this node needs the secret"));
+  CHECK(cluster.log_contains(other, "this node has neither a secret nor peer_tls"));
   CHECK(cluster.cluster_client().ask("SET", "k", "w") == "+OK");
   for (const int node : cluster.nodes()) {
     CHECK(cluster.log(node).find(secret) == std::string::npos);

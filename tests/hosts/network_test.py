@@ -39,6 +39,13 @@ def test_a_slow_transfer_of_a_large_value_is_not_started_again(network):
 
 
 @pytest.mark.long
+def test_a_tls_handshake_fits_into_the_timeout_on_a_long_link(network):
+    nodes = [Node(network, number, FOUNDERS, "--raft.election_timeout_min_ms=2000", "--raft.election_timeout_max_ms=4000") for number in (1, 2, 3)]
+    network.set_links(hosts_of(nodes), round_trip_ms=400)
+    await_ready([node.start() for node in nodes])
+
+
+@pytest.mark.long
 def test_a_slow_name_server_keeps_no_nodes_apart(network):
     network.dns.delay_s = 7
     nodes = await_ready(start_three(network, resolver="options timeout:20"))

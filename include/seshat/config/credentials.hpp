@@ -28,6 +28,7 @@
 
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/tls.hpp"
@@ -195,6 +196,7 @@ class CredentialsLoader {
     peer_security.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
     peer_security.ca_certificate = read_credential_file("peer_tls.ca_file", tls.ca_file);
     peer_security.server_name = tls.server_name;
+    peer_security.is_in_transition = tls.transition;
   }
 
   // Loads cluster.secret and cluster.secret_file. The file has one secret per line. An invalid
@@ -202,7 +204,13 @@ class CredentialsLoader {
   // with release 1.0 still work.
   void load_cluster_secrets() {
     std::vector<std::string>& secrets = credentials_.peer_security.secrets;
-    if (!config_.cluster.secret.empty()) secrets = {config_.cluster.secret};
+    if (config_.has_cluster_secret() && !tls::kIsAvailable) {
+      config_result_.problems.push_back(
+          make_diagnostic(config_.cluster.secret.empty() ? "cluster.secret_file" : "cluster.secret",
+                          "", "needs TLS, but " + std::string(tls::kNotAvailableMessage)));
+    }
+    for (const std::string_view secret : split(config_.cluster.secret, " "))
+      secrets.emplace_back(secret);
     const std::string& path = config_.cluster.secret_file;
     if (path.empty()) return;
     const std::string setting_name = "cluster.secret_file";

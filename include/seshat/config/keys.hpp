@@ -283,7 +283,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "speed of moving keys; 0: adapt it to the clients"),
     define_setting<&Config::Cluster::dial>("cluster.dial",
                                            "other addresses for members, used only by this node"),
-    define_secret<&Config::Cluster::secret>("cluster.secret", "a secret that all nodes share"),
+    define_secret<&Config::Cluster::secret>(
+        "cluster.secret", "a secret that all nodes share; it turns on TLS between them"),
     define_optional_text<&Config::Cluster::secret_file>("cluster.secret_file",
                                                         "a file that contains the secret"),
     define_setting<&Config::Cluster::private_network>(
@@ -295,6 +296,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "peer_tls.ca_file", "the authority that signs the certificates of nodes (PEM)"),
     define_optional_text<&Config::PeerTls::server_name>(
         "peer_tls.server_name", "the name in the certificates of all nodes, if not their host"),
+    define_setting<&Config::PeerTls::transition>(
+        "peer_tls.transition", "also accept nodes with only the secret, or only a certificate"),
     define_integer<&Config::Raft::heartbeat_interval_ms>("raft.heartbeat_interval_ms", 1,
                                                          kMaxDurationMs, "ms",
                                                          "how often the leader sends heartbeats"),

@@ -187,16 +187,19 @@ namespace live_settings_detail {
 
 // Returns whether a reload applies the setting `path` without a restart. A reload applies the
 // settings in kLiveSettings, cluster.dial, and the certificates and secrets.
-inline bool is_reloadable(std::string_view path, bool has_same_peer_tls_mode) {
+// It can't add or remove [peer_tls], or switch TLS between nodes on or off.
+inline bool is_reloadable(std::string_view path, const Config& startup_config,
+                          const Config& new_config) {
   if (find_live_setting(path) != nullptr) return true;
-  if (path.starts_with("peer_tls.")) return has_same_peer_tls_mode;
-  constexpr std::array<std::string_view, 7> kReloadablePaths = {"client.tls_auth_clients",
-                                                                "client.tls_ca_file",
-                                                                "client.tls_cert_file",
-                                                                "client.tls_key_file",
-                                                                "cluster.secret",
-                                                                "cluster.secret_file",
-                                                                "cluster.dial"};
+  if (path.starts_with("peer_tls."))
+    return startup_config.has_peer_tls() == new_config.has_peer_tls();
+  if (path.starts_with("cluster.secret")) {
+    return startup_config.has_peer_tls() ||
+           startup_config.has_cluster_secret() == new_config.has_cluster_secret();
+  }
+  constexpr std::array<std::string_view, 5> kReloadablePaths = {
+      "client.tls_auth_clients", "client.tls_ca_file", "client.tls_cert_file",
+      "client.tls_key_file", "cluster.dial"};
   return std::ranges::find(kReloadablePaths, path) != kReloadablePaths.end();
 }
 
@@ -268,10 +271,9 @@ inline bool is_known_setting(std::string_view name, const Config& config) {
                                                         const Config& new_config,
                                                         Config live_config) {
   ReloadResult result{std::move(live_config), {}, {}};
-  const bool has_same_peer_tls_mode = startup_config.has_peer_tls() == new_config.has_peer_tls();
   for (const config::SettingDefinition& definition : config::setting_definitions()) {
     const config::Value value = definition.get(new_config);
-    if (!live_settings_detail::is_reloadable(definition.path, has_same_peer_tls_mode)) {
+    if (!live_settings_detail::is_reloadable(definition.path, startup_config, new_config)) {
       if (value != definition.get(startup_config))
         result.settings_needing_restart.push_back(&definition);
     } else if (value != definition.get(old_config)) {

@@ -441,6 +441,9 @@ class ConfigValidator {
   }
 
   void check_peer_tls() {
+    if (config_.peer_tls.transition && !(config_.has_peer_tls() && config_.has_cluster_secret()))
+      add_error("peer_tls.transition", "",
+                "needs both the files of peer_tls and the cluster's secret");
     constexpr std::array kTlsFileSettings = {"peer_tls.cert_file", "peer_tls.key_file",
                                              "peer_tls.ca_file"};
     const auto is_set = [&](const std::string& setting_path) {
@@ -465,6 +468,10 @@ class ConfigValidator {
       add_error("cluster.secret", "cluster.secret_file",
                 "must not be set together with cluster.secret_file");
     }
+    // While the secret is being replaced, the setting has several, separated by spaces.
+    const std::vector<std::string_view> secrets = split(secret, " ");
+    const auto is_valid = [](std::string_view each) { return !secret_validation_error(each); };
+    if (secrets.size() > 1 && std::ranges::all_of(secrets, is_valid)) return;
     if (const auto secret_error = secret_validation_error(secret))
       add_error("cluster.secret", "", *secret_error);
   }

@@ -98,6 +98,7 @@ struct Config {
     std::string key_file;
     std::string ca_file;
     std::string server_name;  // name expected in a peer's certificate; empty: the peer's host name
+    bool transition = false;  // a node may have only the secret, or only a certificate
     friend bool operator==(const PeerTls&, const PeerTls&) = default;
   } peer_tls;
 

@@ -97,7 +97,7 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
       return make_error("no answer within " + std::to_string(timeout_ms_) + " ms");
     }
     if (!status.ok())
-      return make_error(with_tls_advice(status.error_message(), *core_->security.get()));
+      return make_error(with_tls_advice(status.error_message(), core_->options.security));
     Result<CallReply> reply = decode_buffer(reply_buffer_, codec::decode_call_reply);
     if (!reply) return make_error(reply.error().text);
     return reply;
@@ -167,6 +167,7 @@ class IncomingCall final : public ServerStreamReactor,
       const std::lock_guard lock(mutex_);
       has_request_ = true;
     }
+    if (request->join) core_->record_caller(request->join->hello, auth_method());
     core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
       events.on_rpc(std::move(*request), [weak_self = weak_from_this()](const CallReply& reply) {
         if (const auto self = weak_self.lock()) self->send_reply(reply);

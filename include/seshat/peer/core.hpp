@@ -62,7 +62,7 @@ inline constexpr std::size_t kMaxCallMessageBytes = 1 << 20;
 inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
 inline constexpr std::size_t kDiskThreadCount = 2;
-inline constexpr int kConnectTimeoutMs = 1000;
+inline constexpr int kConnectTimeoutMs = 1500;  // for three round trips: TCP, TLS and HTTP/2
 inline constexpr int kServerHandshakeTimeoutMs = 10'000;  // gRPC's default is 2 minutes
 inline constexpr int kGrpcKeepaliveIntervalMs = 10'000;
 inline constexpr int kGrpcKeepaliveTimeoutMs = 5000;
@@ -166,6 +166,16 @@ struct SnapshotWriterClaim {
   bool is_writer_closed = false;  // the writer has finished or failed, and can't be used again
 };
 
+// How a node has authenticated its latest handshake or join request.
+struct RecentCaller {
+  // A node that is refused, or wants to join, calls again within this time.
+  static constexpr std::uint64_t kLifetimeMs = 3000;
+
+  AuthMethod method;
+  std::string addr;  // the address that the node advertises
+  std::uint64_t called_at_ms;
+};
+
 using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 
 // The state that all streams and calls share. This object can outlive the GrpcNetwork. It stays
@@ -173,8 +183,9 @@ using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
-  const PeerOptions options;  // as at startup; `security` has the current credentials
-  ReloadablePeerSecurity security;
+  const PeerOptions options;  // as at startup; the next two members are current
+  ReloadablePeerCredentials credentials;
+  std::atomic<ClusterVersion> cluster_version;
   const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
   const std::uint64_t tick_interval_ms;
   // The idle time after which a stream sends a keepalive: just under half the liveness timeout.
@@ -209,6 +220,9 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
       snapshot_writer_claims;
   std::shared_ptr<ThreadPool> disk_thread_pool;  // threads for disk I/O; null after shutdown
   std::map<NodeId, IncomingPeerStream*> accepted_streams;  // each peer's newest stream
+  // An entry counts for RecentCaller::kLifetimeMs, and while the node has an accepted stream.
+  std::map<NodeId, RecentCaller> recent_callers;
+  std::optional<PeerSecurity> security_to_load;  // for the timer thread, because loading is slow
   // When a fault was last logged. Further faults within a second are only counted.
   std::optional<std::uint64_t> fault_logged_at_ms;
   // How many faults were not logged since `fault_logged_at_ms`.
@@ -229,6 +243,24 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   [[nodiscard]] std::optional<Hello> current_hello() {
     const std::lock_guard lock(mutex);
     return own_hello;
+  }
+  // Records how the sender of `hello` has authenticated.
+  void record_caller(const Hello& hello, AuthMethod method) {
+    const std::lock_guard lock(mutex);
+    forget_silent_callers();
+    recent_callers[hello.node_id] = {method, hello.addr, now_ms()};
+  }
+  // Returns the method with which the node at `addr` calls this node, if `own` still allows it.
+  // Otherwise returns the preferred method (peer/authentication.hpp, invariant 1).
+  [[nodiscard]] AuthMethod auth_method_for(const std::string& addr, const PeerCredentials& own) {
+    const std::lock_guard lock(mutex);
+    forget_silent_callers();
+    for (const auto& [id, caller] : recent_callers) {
+      const bool is_at_addr =
+          caller.addr == addr || (peers->contains(id) && peers->at(id)->addr == addr);
+      if (is_at_addr && own.allows(caller.method, cluster_version)) return caller.method;
+    }
+    return own.preferred_method();
   }
   // Returns the monotonic time, excluding pauses of the process. Any thread may call this function,
   // even while holding a lock. Times that are read under the same lock never decrease.
@@ -311,6 +343,13 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   }
 
  private:
+  // The caller holds `mutex`.
+  void forget_silent_callers() {
+    std::erase_if(recent_callers, [this](const auto& entry) {
+      return !accepted_streams.contains(entry.first) &&
+             now_ms() - entry.second.called_at_ms > RecentCaller::kLifetimeMs;
+    });
+  }
   // Records that a PeerEvents callback has returned. During shutdown, the last callback wakes the
   // waiting thread.
   void on_callback_returned() {
@@ -354,7 +393,7 @@ void NetworkCore::run_completion_callback(Work work) {
 
 inline NetworkCore::NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
     : options(std::move(peer_options)),
-      security(options.security),
+      cluster_version(options.cluster_version),
       tick_interval_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
       keepalive_interval_ms(options.liveness_timeout_ms / 2 - tick_interval_ms),
       peers(std::make_shared<const PeerMap>()),
@@ -465,16 +504,17 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
   return arguments;
 }
 
-// Opens a gRPC channel to the node at `addr`, and adds the cluster's secret to `client_context`.
+// Opens a gRPC channel to the node at `addr`, and adds this node's credentials to `client_context`.
 // The channel tries `candidate_ips` in order. If there are none, gRPC resolves the host name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
     NetworkCore& core, const std::string& addr, const IpAddresses& candidate_ips,
     grpc::ClientContext& client_context, grpc::ChannelArguments arguments) {
-  const auto security = core.security.get();
-  attach_cluster_secret(client_context, *security);
+  const auto credentials = core.credentials.get();
+  const AuthMethod method = core.auth_method_for(addr, *credentials);
+  add_call_metadata(client_context, *credentials, method);
   const std::optional<HostPort> host_port = split_host_port(addr);
   if (!host_port || candidate_ips.empty() || candidate_ips == IpAddresses{host_port->host})
-    return open_channel(addr, *security, arguments);
+    return open_channel(addr, {}, *credentials, method, arguments);
   const bool are_all_ipv4 = std::ranges::all_of(candidate_ips, config::detail::is_ipv4);
   std::string grpc_target_uri = are_all_ipv4 ? "ipv4:" : "ipv6:";
   for (const std::string& ip : candidate_ips) {
@@ -484,8 +524,7 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
   }
   grpc_target_uri.pop_back();
   // Verify the certificate against the host name, not the IP address.
-  if (security->server_name.empty()) arguments.SetSslTargetNameOverride(host_port->host);
-  return open_channel(grpc_target_uri, *security, arguments);
+  return open_channel(grpc_target_uri, host_port->host, *credentials, method, arguments);
 }
 
 }  // namespace seshat::peer_detail

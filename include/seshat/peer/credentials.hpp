@@ -1,17 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/peer/credentials.hpp - TLS and the shared secret between nodes, and readable errors about
-// both.
+// seshat/peer/credentials.hpp - passes a node's credentials to gRPC, and explains gRPC's errors.
 //
-//   dialing node                                       listening node
-//   open_channel() ─────────── TLS, if configured ───> server_credentials()
-//   attach_cluster_secret() ── with every call ──────> authentication_error()
+//   dialing node                                  listening node
+//   open_channel() ─────── mutual TLS ──────────> tls_server_credentials()
+//   add_call_metadata() ── with every call ─────> identify_caller()
 //
-// TLS is mutual: both sides present a certificate signed by the authority in peer_tls.ca_file. The
-// secret is sent as metadata of each call and compared in constant time. Without TLS, the secret is
-// exposed to anyone who can read the network traffic. It is also exposed to any program that
-// listens at a peer's address.
+// peer/authentication.hpp has the rules.
 //
-// Threads: see peer.hpp. Needs: config/peer_security.hpp, base/crypto.hpp; libgrpc++.
+// Threads: see peer.hpp. Needs: peer/authentication.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CREDENTIALS_HPP
 #define SESHAT_PEER_CREDENTIALS_HPP
 
@@ -22,6 +18,7 @@
 #include <grpcpp/create_channel.h>
 #include <grpcpp/security/credentials.h>
 #include <grpcpp/security/server_credentials.h>
+#include <grpcpp/server_context.h>
 #include <grpcpp/support/channel_arguments.h>
 #include <grpcpp/support/string_ref.h>
 #include <grpcpp/version_info.h>
@@ -40,7 +37,6 @@
 #include <compare>
 #include <cstddef>
 #include <cstdlib>
-#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -51,32 +47,32 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/base/crypto.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/config/peer_security.hpp"
+#include "seshat/peer/authentication.hpp"
 
 namespace seshat::peer_detail {
 
-// The metadata key of the shared secret. The suffix "-bin" lets gRPC accept any bytes as its value.
+// Keys of a call's metadata. The suffix "-bin" lets gRPC accept any bytes as the value.
+inline constexpr const char* kProofMetadataKey = "seshat-proof-bin";
 inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 
-// Opens a gRPC channel to `addr`, with TLS if `security` configures it.
-[[nodiscard]] std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
-                                                          const PeerSecurity& security,
+// Opens a gRPC channel to `target`. An operator's certificate must contain `host`, or the host of
+// `target` if that is empty, unless peer_tls.server_name is set.
+[[nodiscard]] std::shared_ptr<grpc::Channel> open_channel(const std::string& target,
+                                                          const std::string& host,
+                                                          const PeerCredentials& credentials,
+                                                          AuthMethod method,
                                                           grpc::ChannelArguments arguments);
-// Returns the credentials for the listener. Each new connection uses the current certificate.
-// `security` must outlive the server.
-[[nodiscard]] std::shared_ptr<grpc::ServerCredentials> server_credentials(
-    const ReloadablePeerSecurity& security);
+// Returns the credentials for the listener. Each new connection uses the current certificates.
+// `credentials` must outlive the server.
+[[nodiscard]] std::shared_ptr<grpc::ServerCredentials> tls_server_credentials(
+    ReloadablePeerCredentials& credentials);
 
-// Adds the shared secret, if there is one, to the metadata of a call that has not started yet.
-void attach_cluster_secret(grpc::ClientContext& context, const PeerSecurity& security);
-
-using GrpcMetadata = std::multimap<grpc::string_ref, grpc::string_ref>;
-// Checks the secret in a call's metadata. Returns the error text for the caller, or nullopt if the
-// call is accepted.
-[[nodiscard]] std::optional<std::string> authentication_error(const GrpcMetadata& metadata,
-                                                              const PeerSecurity& security);
+// Adds what `method` needs to a call that has not started yet.
+void add_call_metadata(grpc::ClientContext& context, const PeerCredentials& credentials,
+                       AuthMethod method);
+[[nodiscard]] Caller identify_caller(const grpc::ServerContext& context);
 
 // Returns gRPC's reason for a failed connection. Adds advice if the reason suggests a TLS problem.
 [[nodiscard]] std::string with_tls_advice(const std::string& reason, const PeerSecurity& security);
@@ -100,18 +96,24 @@ struct GrpcLogLine {
 // Bodies
 // =================================================================================================
 
-inline std::shared_ptr<grpc::Channel> open_channel(const std::string& addr,
-                                                   const PeerSecurity& security,
+inline std::shared_ptr<grpc::Channel> open_channel(const std::string& target,
+                                                   const std::string& host,
+                                                   const PeerCredentials& credentials,
+                                                   AuthMethod method,
                                                    grpc::ChannelArguments arguments) {
-  if (!security.has_tls()) {
-    return grpc::CreateCustomChannel(addr, grpc::InsecureChannelCredentials(), arguments);
+  const PeerSecurity& security = credentials.security;
+  grpc::SslCredentialsOptions options{security.ca_certificate, security.private_key,
+                                      security.certificate};
+  std::string server_name = security.server_name.empty() ? host : security.server_name;
+  if (method == AuthMethod::kDerivedCertificate) {
+    const tls::SecretKeys& keys = credentials.secret_keys.front();
+    options = {credentials.derived_ca_certificates(), keys.private_key, keys.certificate};
+    server_name = tls::SecretKeys::kHostName;
+  } else if (!security.has_certificate()) {
+    return grpc::CreateCustomChannel(target, grpc::InsecureChannelCredentials(), arguments);
   }
-  grpc::SslCredentialsOptions options;
-  options.pem_root_certs = security.ca_certificate;
-  options.pem_private_key = security.private_key;
-  options.pem_cert_chain = security.certificate;
-  if (!security.server_name.empty()) arguments.SetSslTargetNameOverride(security.server_name);
-  return grpc::CreateCustomChannel(addr, grpc::SslCredentials(options), arguments);
+  if (!server_name.empty()) arguments.SetSslTargetNameOverride(server_name);
+  return grpc::CreateCustomChannel(target, grpc::SslCredentials(options), arguments);
 }
 
 // Adapts server credentials from gRPC's C API to its C++ API, and owns them. Only credentials from
@@ -144,55 +146,67 @@ class CApiServerCredentials<Base> final : public Base {
   grpc_server_credentials* const c_credentials_;
 };
 
-// Gives gRPC the current certificate before each handshake. `security` is a ReloadablePeerSecurity.
-inline grpc_ssl_certificate_config_reload_status fetch_certificate(
-    void* security, grpc_ssl_server_certificate_config** config) {
-  const auto current_security = static_cast<const ReloadablePeerSecurity*>(security)->get();
-  const grpc_ssl_pem_key_cert_pair key_cert_pair = {current_security->private_key.c_str(),
-                                                    current_security->certificate.c_str()};
-  *config = grpc_ssl_server_certificate_config_create(current_security->ca_certificate.c_str(),
-                                                      &key_cert_pair, 1);
+// Gives gRPC the current certificates before each handshake. Of two, gRPC shows the one with the
+// name that the caller asks for (SNI), or else the first.
+inline grpc_ssl_certificate_config_reload_status fetch_certificates(
+    void* reloadable_credentials, grpc_ssl_server_certificate_config** config) {
+  const auto credentials = static_cast<ReloadablePeerCredentials*>(reloadable_credentials)->get();
+  const PeerSecurity& security = credentials->security;
+  std::vector<grpc_ssl_pem_key_cert_pair> pairs;
+  std::string authorities = security.ca_certificate;
+  if (security.has_certificate())
+    pairs.push_back({security.private_key.c_str(), security.certificate.c_str()});
+  if (credentials->allows_derived_certificates()) {
+    const tls::SecretKeys& keys = credentials->secret_keys.front();
+    pairs.push_back({keys.private_key.c_str(), keys.certificate.c_str()});
+    authorities += "\n" + credentials->derived_ca_certificates();
+  }
+  *config =
+      grpc_ssl_server_certificate_config_create(authorities.c_str(), pairs.data(), pairs.size());
   return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW;
 }
 
-inline std::shared_ptr<grpc::ServerCredentials> server_credentials(
-    const ReloadablePeerSecurity& security) {
-  if (!security.get()->has_tls()) return grpc::InsecureServerCredentials();
+inline std::shared_ptr<grpc::ServerCredentials> tls_server_credentials(
+    ReloadablePeerCredentials& credentials) {
   return std::make_shared<CApiServerCredentials<>>(grpc_ssl_server_credentials_create_with_options(
       grpc_ssl_server_credentials_create_options_using_config_fetcher(
-          GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificate,
-          // NOLINTNEXTLINE(*-const-cast): gRPC takes a void*
-          const_cast<ReloadablePeerSecurity*>(&security))));
+          GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificates,
+          &credentials)));
 }
 
-inline void attach_cluster_secret(grpc::ClientContext& context, const PeerSecurity& security) {
-  if (!security.secrets.empty()) context.AddMetadata(kSecretMetadataKey, security.secrets.front());
+inline void add_call_metadata(grpc::ClientContext& context, const PeerCredentials& credentials,
+                              AuthMethod method) {
+  if (credentials.secret_keys.empty()) return;
+  const tls::SecretKeys& keys = credentials.secret_keys.front();
+  const bool is_derived = method != AuthMethod::kOperatorCertificate;
+  // Release 1.1 ignores the proof. A later release sees from it that the caller is no node of 1.1.
+  context.AddMetadata(
+      kProofMetadataKey,
+      keys.proof_for(is_derived ? keys.certificate : credentials.security.certificate));
+  if (method == AuthMethod::kSentSecret)
+    context.AddMetadata(kSecretMetadataKey, credentials.security.secrets.front());
 }
 
-inline std::optional<std::string> authentication_error(const GrpcMetadata& metadata,
-                                                       const PeerSecurity& security) {
-  const auto secret_entry = metadata.find(kSecretMetadataKey);
-  if (secret_entry == metadata.end()) {
-    if (security.secrets.empty()) return std::nullopt;
-    return "the calling node sent no secret, but this cluster has one: set cluster.secret or "
-           "cluster.secret_file there";
-  }
-  if (security.secrets.empty()) {
-    return "the calling node sent a secret, but the called node has none: set cluster.secret or "
-           "cluster.secret_file on every node";
-  }
-  const std::string_view received_secret(secret_entry->second.data(), secret_entry->second.size());
-  bool is_secret_valid = false;
-  for (const std::string& secret : security.secrets) {
-    // Check all secrets, so that timing reveals nothing.
-    is_secret_valid = constant_time_equals(received_secret, secret) || is_secret_valid;
-  }
-  if (is_secret_valid) return std::nullopt;
-  return "the calling node sent a wrong secret: cluster.secret or cluster.secret_file must be the "
-         "same on every node";
+inline Caller identify_caller(const grpc::ServerContext& context) {
+  const auto metadata = [&](const char* key) {
+    const auto found = context.client_metadata().find(key);
+    if (found == context.client_metadata().end()) return std::string();
+    return std::string(found->second.begin(), found->second.end());
+  };
+  const auto tls_property = [tls = context.auth_context()](const char* name) {
+    const auto values = tls ? tls->FindPropertyValues(name) : std::vector<grpc::string_ref>();
+    return values.empty() ? std::string() : std::string(values[0].begin(), values[0].end());
+  };
+  return {tls_property(GRPC_X509_PEM_CERT_PROPERTY_NAME),
+          tls_property(GRPC_X509_CN_PROPERTY_NAME) == tls::SecretKeys::kHostName,
+          metadata(kProofMetadataKey), metadata(kSecretMetadataKey)};
 }
 
 // ---- Explanations -------------------------------------------------------------------------------
+
+inline constexpr std::string_view kNoTlsAdvice =
+    "the other node does not speak TLS: it lacks the cluster's secret or peer_tls, or runs a "
+    "release before 1.2";
 
 struct TlsErrorAdvice {
   std::string_view error_substring;  // a substring of gRPC's error text, in lower case
@@ -204,12 +218,11 @@ inline constexpr auto kTlsErrorAdvice = std::to_array<TlsErrorAdvice>({
      "the other node's certificate does not contain the host that was dialed: create certificates "
      "that do, or set peer_tls.server_name to a name that all of them contain"},
     {"certificate verify failed",
-     "the other node's certificate is not accepted: it must be valid now, and signed by an "
-     "authority in peer_tls.ca_file"},
-    {"wrong version number",
-     "the other node does not speak TLS: every node of a cluster needs peer_tls, or none"},
+     "the other node's certificate is not accepted: both nodes need the same secret, or "
+     "certificates that are valid now and signed by an authority in peer_tls.ca_file"},
+    {"wrong version number", kNoTlsAdvice},
     {"peer did not return a certificate",
-     "the other node sent no certificate: every node of a cluster needs peer_tls"},
+     "the other node sent no certificate: every node needs the cluster's secret or peer_tls"},
     {"alert", "the other node does not accept the certificate of this one: see its log"},
 });
 
@@ -239,9 +252,10 @@ inline std::string with_tls_advice(const std::string& reason, const PeerSecurity
   const bool was_closed_by_peer = reason.find("Socket closed") != std::string::npos ||
                                   reason.find("Connection reset") != std::string::npos;
   if (!was_closed_by_peer) return reason;
-  return reason + (security.has_tls()
-                       ? "; perhaps it does not accept this node's certificate (see its log)"
-                       : "; perhaps it speaks TLS: then this node needs peer_tls too");
+  return reason +
+         (security.has_tls()
+              ? "; perhaps it does not accept this node's secret or certificate (see its log)"
+              : "; perhaps it speaks TLS: then this node needs the secret or peer_tls too");
 }
 
 struct CapturedGrpcLog {
@@ -271,8 +285,8 @@ inline GrpcLogLine parse_handshake_failure(std::string_view text) {
   std::string reason(tls_advice_for(text));
   if (reason.empty() && text.find("Socket closed") != std::string_view::npos) {
     reason =
-        "it closed the connection; perhaps it does not accept this node's certificate (see its "
-        "log)";
+        "it closed the connection; perhaps it does not accept this node's secret or certificate "
+        "(see its log)";
   }
   if (reason.empty()) reason = text.substr(0, text.find(" {"));
   return {"refused a node: the TLS handshake failed: " + reason,

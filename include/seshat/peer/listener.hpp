@@ -277,6 +277,7 @@ inline std::optional<std::string> IncomingPeerStream::receive_hello(Frame frame)
     send_hello_reply({false, "it is meant for node " + std::to_string(to.value), {}});
     return std::nullopt;
   }
+  core_->record_caller(*frame.hello, auth_method());
   core_->notify_event_handler([&](PeerEvents& events, const Logger&) {
     events.on_hello(std::move(*frame.hello), [weak_self = weak_from_this()](HelloReply reply) {
       if (const auto self = weak_self.lock()) self->send_hello_reply(std::move(reply));
@@ -424,6 +425,10 @@ class GrpcListener final {
 
   void build_server();
   void start_accepting_connections();
+  // Passes a connection to gRPC, or closes it if it lacks TLS but needs it.
+  void serve_connection(const PeerPort::NewConnection& connection);
+  // Sets the call's auth_method, or returns the status with which to refuse the call.
+  [[nodiscard]] grpc::Status authenticate(ServerCall& call);
   // Asks gRPC for the next incoming RPC. CallbackQueue::register_call() must run first. The
   // matching unregister_call() runs when that RPC ends.
   void accept_next_call() {
@@ -459,7 +464,8 @@ class GrpcListener final {
   // gRPC stores the next incoming call here. After start(), only the callback thread uses this
   // member.
   std::unique_ptr<ServerCall> next_call_;
-  std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> acceptor_;
+  std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> plaintext_acceptor_;
+  std::unique_ptr<grpc::experimental::ExternalConnectionAcceptor> tls_acceptor_;  // null: no TLS
   PeerPort peer_port_;
 };
 
@@ -498,9 +504,14 @@ inline Result<void> GrpcListener::start() {
 inline void GrpcListener::build_server() {
   const PeerOptions& options = core_->options;
   grpc::ServerBuilder builder;
-  acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
-      grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
-      server_credentials(core_->security));
+  const auto add_acceptor = [&](std::shared_ptr<grpc::ServerCredentials> credentials) {
+    return builder.experimental().AddExternalConnectionAcceptor(
+        grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD,
+        std::move(credentials));
+  };
+  plaintext_acceptor_ = add_acceptor(grpc::InsecureServerCredentials());
+  if (options.security.has_tls())
+    tls_acceptor_ = add_acceptor(tls_server_credentials(core_->credentials));
   builder.RegisterAsyncGenericService(&service_);
   core_->callback_queue = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
   // gRPC's keepalive closes dead connections. Streams also have a faster liveness check.
@@ -516,17 +527,44 @@ inline void GrpcListener::build_server() {
 }
 
 inline void GrpcListener::start_accepting_connections() {
-  const auto on_accepted = [this](int listener_fd, int connection_fd) {
-    grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
-    parameters.listener_fd = listener_fd;
-    parameters.fd = connection_fd;
-    acceptor_->HandleNewConnection(&parameters);
-  };
+  const auto on_accepted = std::bind_front(&GrpcListener::serve_connection, this);
   const auto report_problem = [this](std::string_view problem, const std::string& remote_addr) {
     core_->log_repeated_fault(problem, remote_addr);
   };
   peer_port_.start(
       {core_->options.max_connections, kGrpcKeepaliveTimeoutMs, on_accepted, report_problem});
+}
+
+inline void GrpcListener::serve_connection(const PeerPort::NewConnection& connection) {
+  grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters parameters;
+  parameters.listener_fd = connection.listener_fd;
+  parameters.fd = connection.fd;
+  if (connection.is_tls && tls_acceptor_) return tls_acceptor_->HandleNewConnection(&parameters);
+  if (connection.is_tls) {  // gRPC's answer shows the caller that this node has no TLS
+    core_->log_repeated_fault(
+        "refused a node: it speaks TLS, but this node has neither a secret nor peer_tls",
+        connection.remote_addr);
+  }
+  if (core_->credentials.get()->allows_plaintext(core_->cluster_version))
+    return plaintext_acceptor_->HandleNewConnection(&parameters);
+  core_->log_repeated_fault("refused a node: " + std::string(kNoTlsAdvice), connection.remote_addr);
+  ::close(connection.fd);
+}
+
+inline grpc::Status GrpcListener::authenticate(ServerCall& call) {
+  const Caller caller = identify_caller(call.context);
+  // The caller has not noticed yet that this node was upgraded. Two upgraded nodes must not keep a
+  // connection without TLS.
+  if (!caller.secret.empty() && !caller.proof.empty())
+    return {grpc::StatusCode::UNAVAILABLE, "it has just been upgraded"};
+  const Result<AuthMethod> method =
+      core_->credentials.get()->authenticate(caller, core_->cluster_version);
+  if (!method) {
+    core_->log_repeated_fault("refused a node: " + method.error().text, call.context.peer());
+    return {grpc::StatusCode::UNAUTHENTICATED, method.error().text};
+  }
+  call.auth_method = *method;
+  return grpc::Status::OK;
 }
 
 inline void GrpcListener::stop() {
@@ -544,11 +582,8 @@ inline void GrpcListener::dispatch_call(bool ok) {
   core_->callback_queue->register_call();
   accept_next_call();
   const grpc::GenericServerContext& context = server_call->context;
-  if (const auto auth_error =
-          authentication_error(context.client_metadata(), *core_->security.get())) {
-    core_->log_repeated_fault("refused a node: " + *auth_error, context.peer());
-    return reject_call(std::move(server_call), {grpc::StatusCode::UNAUTHENTICATED, *auth_error});
-  }
+  if (const grpc::Status status = authenticate(*server_call); !status.ok())
+    return reject_call(std::move(server_call), status);
   peer_port_.mark_authenticated(context.peer());
   if (context.method() == kStreamMethod) {
     start_or_reject_stream(

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/peer/port.hpp - accepts TCP connections on the peer port, and limits their number.
 //
-//   accept ──> unauthenticated ── a call has the secret (mark_authenticated) ──> authenticated
+//   accept ──> unauthenticated ── a call is accepted (mark_authenticated) ─────> authenticated
 //                 └── the port is full, or kAuthTimeout has passed ────────────> disconnected
 //
 // PeerPort accepts connections itself, because gRPC can neither limit their number nor close a
-// chosen one. It passes each connection to gRPC, which then owns it. To end a connection, PeerPort
+// chosen one. It waits for a connection's first byte, which shows whether the caller speaks TLS.
+// Then it passes the connection to gRPC, which owns it from then on. To end a connection, PeerPort
 // shuts its socket down; gRPC then reads the end of the stream.
 //
 // Bounds:  at most `max_connections`. A connection counts until gRPC has closed it. Near the limit,
@@ -30,6 +31,7 @@
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <memory>
 #include <mutex>
 #include <optional>
 #include <string>
@@ -47,12 +49,18 @@ namespace seshat::peer_detail {
 // Accepts TCP connections from other nodes, limits their number, and hands them to gRPC.
 class PeerPort {
  public:
+  struct NewConnection {
+    int listener_fd;
+    int fd;  // a non-blocking socket, from which nothing was read
+    bool is_tls;
+    std::string remote_addr;
+  };
   struct Options {
     std::size_t max_connections = 0;
     // TCP_USER_TIMEOUT: how long sent data may stay unacknowledged before the kernel disconnects.
     int tcp_user_timeout_ms = 0;
-    // Takes ownership of an accepted, non-blocking socket.
-    std::function<void(int listener_fd, int connection_fd)> on_accepted;
+    // Takes ownership of the connection's socket.
+    std::function<void(const NewConnection&)> on_accepted;
     // Receives the description of a problem, and the remote address involved.
     std::function<void(std::string_view problem, const std::string& remote_addr)> report_problem;
   };
@@ -89,8 +97,10 @@ class PeerPort {
     bool was_shut_down = false;
   };
 
-  // Configures an accepted socket, tracks it as unauthenticated, and passes it to `on_accepted`.
+  // Configures an accepted socket, and tracks it as unauthenticated.
   void adopt_connection(int listener_fd, Acceptors::Socket& socket);
+  // Passes `connection` to `on_accepted` when its first byte arrives. Closes it if it ends first.
+  void await_first_byte(Acceptors::Socket socket, NewConnection connection);
   // Returns whether another connection can be accepted. May close an unauthenticated one first.
   [[nodiscard]] bool try_make_room_for_connection();
   // Closes the connections that have not authenticated in time, and sets the timer for the next
@@ -169,21 +179,39 @@ inline void PeerPort::adopt_connection(int listener_fd, Acceptors::Socket& socke
   if (!error) socket.native_non_blocking(true, error);
   if (error) return;  // the peer has disconnected
   socket.set_option(asio::ip::tcp::no_delay(true), error);
-  const int fd = socket.release(error);
+  const int fd = socket.native_handle();
 #ifdef TCP_USER_TIMEOUT
   const int timeout_ms = options_.tcp_user_timeout_ms;
   (void)::setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof timeout_ms);
 #endif
+  const HostPort remote_addr{normalize_host(remote_endpoint.address().to_string()),
+                             remote_endpoint.port()};
   {
     const std::lock_guard lock(mutex_);
-    const HostPort remote_addr{normalize_host(remote_endpoint.address().to_string()),
-                               remote_endpoint.port()};
     connections_[++last_connection_id_] = {fd, socket_inode(fd), remote_addr,
                                            Clock::now() + kAuthTimeout};
     unauthenticated_connections_.add(last_connection_id_, remote_addr.host);
   }
-  options_.on_accepted(listener_fd, fd);
+  await_first_byte(std::move(socket),
+                   {listener_fd, fd, false, join_host_port(remote_addr.host, remote_addr.port)});
   close_overdue_connections();
+}
+
+inline void PeerPort::await_first_byte(Acceptors::Socket socket, NewConnection connection) {
+  constexpr char kTlsHandshakeRecord = 22;  // RFC 8446, section 5.1
+  struct Waiting {
+    Acceptors::Socket socket;
+    NewConnection connection;
+    char first_byte = 0;
+  };
+  const auto waiting = std::make_shared<Waiting>(Waiting{std::move(socket), std::move(connection)});
+  const auto on_received = [this, waiting](asio::error_code error, std::size_t /*size*/) {
+    if (!error) waiting->socket.release(error);
+    waiting->connection.is_tls = waiting->first_byte == kTlsHandshakeRecord;
+    if (!error) options_.on_accepted(waiting->connection);
+  };
+  waiting->socket.async_receive(asio::buffer(&waiting->first_byte, 1),
+                                Acceptors::Socket::message_peek, on_received);
 }
 
 // Returns whether another connection can be accepted now. Once three quarters of `max_connections`

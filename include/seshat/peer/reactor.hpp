@@ -38,6 +38,8 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/peer/authentication.hpp"
+
 namespace seshat::peer_detail {
 
 // ---- The queue and its thread -------------------------------------------------------------------
@@ -249,7 +251,8 @@ struct ServerCall {
 
   grpc::GenericServerContext context;
   grpc::GenericServerAsyncReaderWriter stream{&context};
-  ServerStreamReactor* reactor = nullptr;  // the call's handler; set before the call can end
+  AuthMethod auth_method = AuthMethod::kNone;  // how the caller has authenticated
+  ServerStreamReactor* reactor = nullptr;      // the call's handler; set before the call can end
   CompletionCallback arrival_callback;
   CompletionCallback end_callback{[this](bool) { on_ended(); }};
 
@@ -288,6 +291,7 @@ class ServerStreamReactor : public StreamReactor {
   }
 
   [[nodiscard]] grpc::GenericServerContext& context() { return server_call_->context; }
+  [[nodiscard]] AuthMethod auth_method() const { return server_call_->auth_method; }
 
  private:
   friend ServerCall;

@@ -349,7 +349,7 @@ inline void OutgoingPeerStream::on_done(const grpc::Status& status) {
   if (reason.empty()) {
     report_stream_ended("it ended the stream");
   } else {
-    report_stream_ended(was_dialing ? with_tls_advice(reason, *core_->security.get()) : reason);
+    report_stream_ended(was_dialing ? with_tls_advice(reason, core_->options.security) : reason);
   }
   core_->unregister_stream<OutgoingRpc>(core_->outgoing_rpcs, this);
 }

@@ -52,10 +52,10 @@ inline std::size_t merge_reloaded_credentials(const Logger& logger, Credentials&
   }
   PeerSecurity merged_peer_security = current.peer_security;
   merged_peer_security.secrets = std::move(reloaded.peer_security.secrets);
-  record_change(
-      merged_peer_security.secrets != current.peer_security.secrets,
-      "new connections between nodes use the new secrets: the first one is sent, all are accepted");
-  if (merged_peer_security.has_tls() && reloaded.peer_security.has_tls()) {
+  if (merged_peer_security.has_tls() != current.peer_security.has_tls()) return change_count;
+  record_change(merged_peer_security.secrets != current.peer_security.secrets,
+                "new connections between nodes use the new secrets");
+  if (merged_peer_security.has_certificate() && reloaded.peer_security.has_certificate()) {
     reloaded.peer_security.secrets = merged_peer_security.secrets;
     record_change(reloaded.peer_security != merged_peer_security,
                   "new connections between nodes use the new certificate, key and authorities");

@@ -28,7 +28,8 @@ tls:
     # Whether Redis clients need a certificate: "no", "optional" or "yes".
     authenticate: "no"
   peers:
-    # Mutual TLS between the nodes, from an authority of its own. Choose it at the installation.
+    # Certificates for TLS between the nodes, from an authority of their own. Default: the nodes derive
+    # certificates from `cluster-secret`. docs/kubernetes.md says how to change this later.
     secret: ""
     # The name in its certificate.
     serverName: seshat-node

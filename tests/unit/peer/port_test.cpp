@@ -26,9 +26,11 @@ class SmallPort {
  public:
   SmallPort() {
     REQUIRE(port.listen("0.0.0.0:0"));
-    const auto keep = [this](int /*listener*/, int connection) {
+    const auto keep = [this](const PeerPort::NewConnection& connection) {
+      char first_byte = 0;
+      if (::recv(connection.fd, &first_byte, 1, 0) != 1) return;
       const std::lock_guard lock(mutex_);
-      open_.emplace_back(connection);
+      open_.emplace_back(connection.fd);
       ++accepted_;
     };
     port.start({8, 1000, keep, [](std::string_view, const std::string&) {}});
@@ -37,11 +39,16 @@ class SmallPort {
   SmallPort(const SmallPort&) = delete;
   SmallPort& operator=(const SmallPort&) = delete;
 
-  // Returns when the connection was accepted.
-  [[nodiscard]] tests::Socket connect() {
+  [[nodiscard]] tests::Socket connect_silently() const {
     tests::Socket socket = tests::tcp_socket();
     const sockaddr_in to = tests::loopback(static_cast<tests::Port>(port.port_number()));
     REQUIRE(::connect(socket.fd(), reinterpret_cast<const sockaddr*>(&to), sizeof to) == 0);
+    return socket;
+  }
+  // Returns when the connection was accepted.
+  [[nodiscard]] tests::Socket connect() {
+    tests::Socket socket = connect_silently();
+    REQUIRE(::send(socket.fd(), "P", 1, 0) == 1);
     ++connected_;
     REQUIRE(eventually([&] {
       const std::lock_guard lock(mutex_);
@@ -75,6 +82,14 @@ TEST_CASE("a flood closes its own connections, and not one that has authenticate
   CHECK(eventually([&] { return has_ended(flood.front()); }));
   CHECK_FALSE(has_ended(flood.back()));
   CHECK_FALSE(has_ended(peer));
+}
+
+TEST_CASE("connections that send nothing keep nobody out", "[peer]") {
+  SmallPort small;
+  std::vector<tests::Socket> flood;
+  while (flood.size() < 30) flood.push_back(small.connect_silently());
+  CHECK_FALSE(has_ended(small.connect()));
+  CHECK(eventually([&] { return has_ended(flood.front()); }));
 }
 
 TEST_CASE("the port understands gRPC's names of IPv6 peers", "[peer]") {
