@@ -284,6 +284,19 @@ def test_the_address_of_a_stopped_old_node_gets_no_secret(folder, cleanup):
 
 @pytest.mark.long
 @needs_last_release
+def test_an_old_secret_does_not_reveal_the_new_one(folder, cleanup):
+    new, tap = "the-secret-from-now-on", cleanup.enter_context(Tap())
+    node, old = founders(3, folder)[:2]
+    node.command += [f"--cluster.secret={new} {SECRET}", f"--cluster.dial=2={tap.addr}"]
+    old.command = [LAST_RELEASE, *old.command[1:], WITH_SECRET]
+    with node, old:
+        assert eventually(lambda: reaches(old, node))
+        tap.await_calls()
+    assert protocols([tap]) == {TLS}
+
+
+@pytest.mark.long
+@needs_last_release
 def test_nodes_join_during_an_upgrade(folder, cleanup):
     """an upgraded node that has lost its disk replaces itself, and an upgraded leader admits both releases"""
     flags = WITH_SECRET, "--cluster.auto_join=true"

@@ -191,6 +191,7 @@ namespace live_settings_detail {
 inline bool is_reloadable(std::string_view path, const Config& startup_config,
                           const Config& new_config) {
   if (find_live_setting(path) != nullptr) return true;
+  if (path == "peer_tls.transition") return false;  // open streams would keep their certificates
   if (path.starts_with("peer_tls."))
     return startup_config.has_peer_tls() == new_config.has_peer_tls();
   if (path.starts_with("cluster.secret")) {

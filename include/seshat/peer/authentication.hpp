@@ -16,7 +16,7 @@
 // Invariants:
 // 1. A failed connection never leads to a weaker method. A node leaves its preferred method only
 //    for a peer that has just authenticated itself with another one.
-// 2. So the secret is sent only to a node that is sending it too.
+// 2. So a secret is sent only to the address of a node that is sending that secret too.
 // 3. From cluster version 1.2 on, the secret is neither sent nor accepted.
 //
 // Threads: PeerCredentials is a plain value; any thread may use ReloadablePeerCredentials.
@@ -85,6 +85,13 @@ struct PeerCredentials {
   }
   // Returns the method by which `caller` has authenticated, or the reason to refuse it.
   [[nodiscard]] Result<AuthMethod> authenticate(const Caller& caller, ClusterVersion version) const;
+  // Returns how to call a node that has authenticated with `method`. A node sends only its first
+  // secret, and a caller that has shown another one must not learn it.
+  [[nodiscard]] AuthMethod method_to_call_back(const Caller& caller, AuthMethod method) const {
+    const bool would_reveal_secret = method == AuthMethod::kSentSecret &&
+                                     !constant_time_equals(caller.secret, security.secrets.front());
+    return would_reveal_secret ? preferred_method() : method;
+  }
 
  private:
   [[nodiscard]] bool is_secret_known_to(const Caller& caller) const;

@@ -557,13 +557,13 @@ inline grpc::Status GrpcListener::authenticate(ServerCall& call) {
   // connection without TLS.
   if (!caller.secret.empty() && !caller.proof.empty())
     return {grpc::StatusCode::UNAVAILABLE, "it has just been upgraded"};
-  const Result<AuthMethod> method =
-      core_->credentials.get()->authenticate(caller, core_->cluster_version);
+  const auto credentials = core_->credentials.get();
+  const Result<AuthMethod> method = credentials->authenticate(caller, core_->cluster_version);
   if (!method) {
     core_->log_repeated_fault("refused a node: " + method.error().text, call.context.peer());
     return {grpc::StatusCode::UNAUTHENTICATED, method.error().text};
   }
-  call.auth_method = *method;
+  call.auth_method = credentials->method_to_call_back(caller, *method);
   return grpc::Status::OK;
 }
 
