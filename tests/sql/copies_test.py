@@ -246,6 +246,30 @@ def test_hung_primary(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.alone
+@pytest.mark.parametrize("is_idle", [True, False])
+def test_stalled_primary_during_a_clone(start_cluster, is_idle):
+    """the primary's disk stalls while one node clones it: the third node takes over"""
+    cluster = start_cluster(3, disk_mb=1500)
+    primary, (third, empty) = cluster.await_healthy(), cluster.replicas()
+    primary.sql("CREATE TABLE t AS SELECT 1 AS a")
+    empty.stop(signal.SIGTERM)
+    shutil.rmtree(empty.data / "sql")
+    with contextlib.ExitStack() as stall:
+        with paused(primary.superuser("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")[0]):
+            empty.start()
+            require(lambda: primary.superuser("SELECT FROM pg_stat_progress_basebackup"), "the clone waits for a checkpoint")
+            if not is_idle:
+                primary.sql("INSERT INTO t VALUES (2)")
+            stall.enter_context(primary.stalled_disk())
+        began = time.monotonic()
+        cluster.primary([third]).sql("INSERT INTO t VALUES (3)")
+        print(f"  no commit for {(took := time.monotonic() - began):.1f} s")
+        assert took < 25
+    same(cluster.await_equal("SELECT sum(a) FROM t"), [(4 if is_idle else 6,)])
+
+
+@pytest.mark.long
+@pytest.mark.alone
 def test_stale_copy_fills_the_disk(start_cluster):
     """a node without room hands over, and later deletes its stale copy to get a new one"""
     cluster = start_cluster(3, {"limits.min_free_disk_mb": 40}, disk_mb=2000)

@@ -293,6 +293,7 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& configurati
   group_view_.members.insert(group_view_.members.end(), configuration.learners.begin(),
                              configuration.learners.end());
   group_view_.is_disk_low = is_disk_low;
+  group_view_.is_disk_stalled = replica_ && raft().disk_stalled();
   group_view_.may_create_database = membership_record && !membership_record->has_restored_sql;
   if (membership_record) group_view_.recovery_id = membership_record->sql_recovery_id;
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_)

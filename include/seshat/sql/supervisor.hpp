@@ -388,7 +388,8 @@ inline PostgresReport PostgresSupervisor::own_report() const {
   if (has_database_copy() || has_unverified_copy)
     report.first_needed_piece = local_copy_metadata_.next_piece;
   report.can_lead = compatible_postgres_build_ && (has_database_copy() || may_create_database()) &&
-                    !group_view_.is_stopping && now_ms_ >= leadership_cooldown_until_ms_;
+                    !group_view_.is_stopping && !group_view_.is_disk_stalled &&
+                    now_ms_ >= leadership_cooldown_until_ms_;
   report.disk_low = group_view_.is_disk_low;
   report.wal_lsn = is_serving_as_primary_ ? group_view_.wal_metadata.end_lsn : replayed_lsn_;
   report.replay_lag_bytes = postgres_state_ == LifecycleState::kReplica ? replay_lag_bytes_ : 0;
@@ -457,8 +458,9 @@ inline void PostgresSupervisor::step_as_leader() {
 // Runs when this leader can't promote its PostgreSQL server, because too few nodes have a replica.
 // 1. Waits briefly, because the other nodes' status reports may still be in flight.
 // 2. Tries to transfer leadership to the old primary, unless a node is cloning from this one.
-// 3. Failing that, lets the other nodes clone this node's replica.
+// 3. Lets the other nodes clone this node's replica, if the old primary does not take over soon.
 inline void PostgresSupervisor::handle_too_few_replicas() {
+  constexpr std::uint64_t kOldPrimaryTimeoutMs = 3'000;
   if (term_as_clone_source_ != group_view_.term &&
       now_ms_ - awaiting_primary_since_ms_ < 2 * PostgresReportTable::kReportIntervalMs)
     return;
@@ -471,9 +473,10 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
   const bool is_being_cloned =
       term_as_clone_source_ == group_view_.term &&
       node_reports_.find_other_voter(group_view_, now_ms_, is_cloning) != NodeId{};
-  if (!is_being_cloned && try_transfer_leadership(node_reports_.find_other_voter(
-                              group_view_, now_ms_, can_resume_as_primary)))
-    return;
+  const bool is_transferring =
+      !is_being_cloned && try_transfer_leadership(node_reports_.find_other_voter(
+                              group_view_, now_ms_, can_resume_as_primary));
+  if (is_transferring && now_ms_ - awaiting_primary_since_ms_ < kOldPrimaryTimeoutMs) return;
   term_as_clone_source_ = group_view_.term;
   awaiting_primary_since_ms_ = now_ms_;
 }

@@ -376,7 +376,7 @@ class Simulation {
         break;
       case 2:
         victim.process->is_disk_stalled = true;
-        victim.keeper_paused_until_ms = kNever;
+        if (world_.one_in(2)) victim.keeper_paused_until_ms = kNever;  // it may not need the disk
         break;
       default:
         cut_link_ = {victim.id, members_.at(victim.id.value % members_.size())};
