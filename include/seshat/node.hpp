@@ -232,6 +232,8 @@ class Node final : public LocalNode, private LeadershipObserver {
           *storage_, nullptr, cluster_member_.membership(), clock_, post_to_loop_,
           [this](NodeId member) { return cluster_member_.dial_addr(member); }},
       logger_);
+  DiskGuard disk_guard_{
+      {clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_, logger_}};
 
   // Services for clients and operators
   WriteLimits write_limits_{config_, cluster_member_};
@@ -242,7 +244,7 @@ class Node final : public LocalNode, private LeadershipObserver {
       config_.client.on_follower == Config::FollowerRequestPolicy::kRedirect};
   ClientStore client_store_{
       {config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
-       cluster_member_, *snapshot_exchange_, shard_change_notifier_, post_to_loop_},
+       cluster_member_, *snapshot_exchange_, disk_guard_, shard_change_notifier_, post_to_loop_},
       raft_recorder_,
       random_seed_,
       environment_.random() >> 1};
@@ -275,9 +277,10 @@ class Node final : public LocalNode, private LeadershipObserver {
                          shard_change_notifier_, round_trip_tracker_, history_guard_,
                          sql_group_.get(), logger_, [this] { refresh_placement(); },
                          std::bind_front(&Node::fail_fatally, this)}};
-  node_info::LiveNodeStatusView status_view_{
-      {config_, clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_,
-       request_forwarder_, *background_save_, round_trip_tracker_, divergence_detector_}};
+  node_info::LiveNodeStatusView status_view_{{config_, clock_, *storage_, cluster_member_, groups_,
+                                              *snapshot_exchange_, request_forwarder_,
+                                              *background_save_, round_trip_tracker_,
+                                              divergence_detector_, disk_guard_}};
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
@@ -286,7 +289,6 @@ class Node final : public LocalNode, private LeadershipObserver {
   std::uint64_t next_status_report_at_ms_ = 0;
   // After it has failed as a leader, this node asks not to be made leader until this time.
   std::uint64_t leadership_cooldown_end_ms_ = 0;
-  bool was_disk_low_at_last_report_ = false;
   bool has_logged_disk_low_ = false;
   bool has_logged_network_partition_ = false;
   // The last cluster version that was logged. It starts as the newest version, so that a new node
@@ -488,7 +490,8 @@ inline void Node::tick() {
   tick_placement();
   log_status_changes();
   if (history_guard_.tick()) is_status_dirty_ = true;
-  if (storage_->disk_low() != was_disk_low_at_last_report_) is_status_dirty_ = true;
+  disk_guard_.tick();
+  if (disk_guard_.is_status_dirty()) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
 }
 
@@ -582,7 +585,6 @@ inline void Node::send_status() {
   const std::uint64_t now_ms = clock_.now_ms();
   next_status_report_at_ms_ = now_ms + ClusterMember::kStatusReportIntervalMs;
   is_status_dirty_ = false;
-  was_disk_low_at_last_report_ = storage_->disk_low();
   if (!network_) return;
   NodeStatus status = node_info::node_status_of(status_view_.components());
   status.max_memory_per_write_bytes = write_limits_.local_memory_limit_bytes();
@@ -593,6 +595,7 @@ inline void Node::send_status() {
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
   shard_change_notifier_.add_wanted_reports_to(status);
   history_guard_.fill_status(status);
+  disk_guard_.fill_status(status);
   cluster_member_.placement().on_peer_status(cluster_member_.id(), status);
   // Stop this node if its data differs from the other replicas. A diverged node must not serve
   // reads or lead. With two histories, the data of the minority is not wrong, and must stay usable.
@@ -631,6 +634,7 @@ inline void Node::end_loop_iteration() {
 inline void Node::on_leadership_changed(GroupId group) {
   const raft::Raft& raft = groups_.replica(group).raft();
   request_forwarder_.on_leadership_changed(group);
+  if (raft.is_leader()) disk_guard_.on_elected(groups_.replica(group));
   const NodeId previous_leader = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
   if (cluster_member_.placement().is_partially_replicated(group) &&

@@ -726,6 +726,11 @@ class Raft {
   // Holds back a leader's new entries while `should_hold` is true, so that more of them share a
   // message and a disk write (thesis 10.2.2). Has no effect during a leadership transfer.
   void hold_proposals(bool should_hold) { should_hold_proposals_ = should_hold; }
+  // Makes this leader send `peer` only heartbeats while `is_paused` is true, for example because
+  // the peer's disk is full. The pause ends with the term.
+  void pause_replication(NodeId peer, bool is_paused) {
+    if (Peer* found = find_peer(peer)) found->is_paused = is_paused;
+  }
   // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
@@ -848,6 +853,7 @@ class Raft {
     std::uint64_t vote_withhold_ms = 0;   // how long the peer refuses to vote, from its last reply
     Index commit_index_sent;              // the latest commit index sent to the peer
     bool has_granted_vote = false;
+    bool is_paused = false;  // see pause_replication()
     // Arrival of the peer's last message, by timeout_clock_ms().
     std::uint64_t last_contact_at_ms = 0;
     bool needs_snapshot = false;
@@ -1936,6 +1942,7 @@ inline void Raft::send_commit_index(NodeId peer_id) {
 
 // Sends the entries that `peer` lacks: pipelined, or one message at a time while probing.
 inline void Raft::replicate(Peer& peer) {
+  if (peer.is_paused) return;
   const Index last_index_to_send = last_sendable_index();
   while (peer.next_index <= last_index_to_send && peer.fetch_first_index == Index{} &&
          !peer.is_probe_pending && !peer.needs_snapshot &&

@@ -200,6 +200,7 @@ class Store final : public Storage {
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats = counters_.current_stats();
     stats.free_disk_bytes = database_.disk_space().free_bytes();
+    stats.disk_reserve_bytes = database_.disk_space().reserve_bytes();
     const std::uint64_t unsynced_since_ms = oldest_unsynced_write_at_ms_;
     if (unsynced_since_ms != 0)
       stats.oldest_unsynced_write_age_ms = BootClock().now_ms() - unsynced_since_ms;
@@ -298,7 +299,7 @@ class Store final : public Storage {
     io_pool_.post([this, metadata = std::move(metadata), done = std::move(done)] {
       done(snapshot_directory_->create_writer(
           metadata, database_.column_families_of(metadata.group).data_options,
-          database_.disk_space()));
+          database_.disk_space(), data_size_bytes(metadata.group)));
     });
   }
   // Queues the replacement of the group's data and log by `snapshot` (Raft paper, Figure 13). The

@@ -411,6 +411,8 @@ class MetricsPageWriter {
     write_gauge("seshat_disk_free_bytes", "Free disk space", store_stats.free_disk_bytes);
     write_gauge("seshat_disk_low", "1 if less than limits.min_free_disk_mb is free",
                 node_metrics_.disk_low ? 1 : 0);
+    write_gauge("seshat_disk_paused", "1 if the node gets no writes until its disk has room",
+                node_metrics_.disk_paused ? 1 : 0);
     write_gauge("seshat_last_backup_timestamp_seconds",
                 "The moment of the last complete backup, since 1970; 0: none",
                 node_metrics_.last_backup_unix_secs);

@@ -208,6 +208,7 @@ class Placement {
   // Returns whether `node` has enough disk space. Returns true unless `node` has reported
   // otherwise.
   [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
+  [[nodiscard]] bool is_any_disk_low() const { return !low_disk_nodes_.empty(); }
   // Returns a number that changes each time this node gains a replica of `group`. Returns 0 while
   // this node has no replica.
   [[nodiscard]] std::uint64_t local_replica_generation(GroupId group) const {

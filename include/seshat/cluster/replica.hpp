@@ -147,6 +147,7 @@ class Replica {
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
+  void pause_replication(NodeId peer, bool is_paused) { raft_.pause_replication(peer, is_paused); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
   // Tells Raft that another group is writing to the same disk, so that Raft does not mistake the
   // delay for a stalled disk.

@@ -98,9 +98,24 @@ class SnapshotExchange final : public SnapshotSender {
     pinned_snapshot_indexes_.clear();
     for (const auto& [group, replica] : replicas_) remove_snapshot_if_unused(group);
   }
+  // While `is_short` is true, compacts the group's log even if a member still needs the entries.
+  void set_keeps_short_log(GroupId group, bool is_short) {
+    if (is_short) {
+      groups_with_short_log_.insert(group);
+    } else {
+      groups_with_short_log_.erase(group);
+    }
+  }
 
   // ---- the leader
   void send_snapshot(GroupId group, NodeId peer) override;
+  // Sends `peer` the current data, even if the log has all entries that the peer lacks. Does nothing
+  // while the peer is being sent a snapshot.
+  void send_new_snapshot(GroupId group, NodeId peer) {
+    if (outgoing_transfers_.contains({group, peer})) return;
+    peers_awaiting_snapshot_[group].insert(peer);
+    if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
+  }
   void on_log_compacted(GroupId group, Index first_index) {
     Replica* replica = find_replica(group);
     if (replica != nullptr) replica->on_log_compacted(first_index);
@@ -232,6 +247,7 @@ class SnapshotExchange final : public SnapshotSender {
     return total_bytes > limit_bytes ? limit_bytes / (replicas_.size() - 1) : limit_bytes;
   }
   [[nodiscard]] std::uint64_t effective_log_limit_bytes(GroupId group) const {
+    if (groups_with_short_log_.contains(group)) return compaction_threshold_bytes();
     std::uint64_t extra_log_bytes = 0;
     for (const auto& [group_and_peer, retention] : log_retentions_) {
       if (group_and_peer.first == group)
@@ -382,6 +398,7 @@ class SnapshotExchange final : public SnapshotSender {
   // For each group, the index up to which compaction was last requested.
   std::map<GroupId, Index> requested_compaction_indexes_;
   std::map<GroupId, std::uint64_t> compacted_at_ms_by_group_;
+  std::set<GroupId> groups_with_short_log_;
 
   std::uint64_t next_transfer_attempt_id_ = 1;
   std::map<GroupAndPeer, OutgoingTransfer> outgoing_transfers_;
@@ -500,8 +517,7 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   if (newest_snapshot && newest_snapshot->snapshot.last_included_index >= min_snapshot_index) {
     return begin_transfer(group, peer, *newest_snapshot);
   }
-  peers_awaiting_snapshot_[group].insert(peer);
-  if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
+  send_new_snapshot(group, peer);
 }
 
 inline void SnapshotExchange::on_snapshot_built(GroupId group,

@@ -630,6 +630,10 @@ struct GroupStatus {
   std::optional<TermStart> term_start = {};  // the latest one that the node knows
   // The data directory id of a peer that has committed other entries; 0: none.
   std::uint64_t conflicting_incarnation = 0;
+  // For node/disk_guard.hpp:
+  std::uint64_t data_size_bytes = 0;      // size of the replica; sent only while the disk is low
+  std::vector<NodeId> paused_nodes = {};  // the members to which this leader sends no entries
+  bool needs_low_disk = false;            // this leader can commit only with the help of a low disk
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };
@@ -659,13 +663,16 @@ struct NodeStatus {
   // The node recently gave up a leadership, because of its disk or because it could not commit.
   bool disk_has_stalled = false;
   std::optional<MoveReport> move = {};
-  // The remaining fields were added in release 1.1.
+  // The next four fields were added in release 1.1.
   std::vector<NodeId> reachable_voters = {};  // the voters that the node can reach
   // The node can't reach a member that another node can reach.
   bool is_partially_partitioned = false;
   // Disk space available for keys that move here; 0: unknown.
   std::uint64_t disk_bytes_for_moves = 0;
   std::uint32_t leader_priority = 0;  // the setting node.leader_priority; 0: the default
+  // Since 1.2; 0: unknown.
+  std::uint64_t free_disk_bytes = 0;
+  std::uint64_t disk_reserve_bytes = 0;  // the setting limits.min_free_disk_mb
 
   [[nodiscard]] bool is_fit_to_lead() const {
     return !is_stopping && !disk_low && !is_partially_partitioned && !disk_has_stalled;

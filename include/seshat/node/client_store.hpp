@@ -12,6 +12,7 @@
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/node/backups.hpp"
 #include "seshat/node/coordinator.hpp"
+#include "seshat/node/disks/guard.hpp"
 #include "seshat/node/elections.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/refusals.hpp"
@@ -32,6 +33,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     Storage& storage;
     ClusterMember& local_member;
     SnapshotExchange& snapshot_exchange;
+    const DiskGuard& disk_guard;
     KeyChangeTracker& key_change_tracker;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
@@ -323,9 +325,10 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.storage.read_from_disk(group, read_kind, std::move(work));
   }
   void post(std::function<void()> work) override { environment_.post(std::move(work)); }
-  // Returns whether the group's voters that still have disk space are too few for a majority.
+  // Returns whether the group's voters that work and have disk space are too few for a majority.
   // Returns false on a joining node, which knows no voters yet.
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
+    if (placement().is_any_disk_low() && environment_.disk_guard.needs_low_disk(group)) return true;
     const std::vector<NodeId>& voters =
         placement().has_local_replica(group)
             ? environment_.groups[group].raft().configuration().voters

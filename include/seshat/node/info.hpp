@@ -23,6 +23,7 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/backups.hpp"
 #include "seshat/node/cluster_member.hpp"
+#include "seshat/node/disks/guard.hpp"
 #include "seshat/node/divergence_detector.hpp"
 #include "seshat/node/groups.hpp"
 #include "seshat/node/local_node.hpp"
@@ -43,6 +44,7 @@ struct NodeComponents {
   const BackgroundSave& background_save;
   const RoundTripTracker& round_trip_tracker;
   const DivergenceDetector& divergence_detector;
+  const DiskGuard& disk_guard;
 
   [[nodiscard]] bool has_local_replica(GroupId group) const {
     return local_member.placement().has_local_replica(group);
@@ -583,6 +585,9 @@ class LiveNodeStatusView final : public NodeStatusView {
         metrics.not_serving_reason = why_not_serving(components_, *replica);
       }
     }
+    metrics.disk_paused = components_.disk_guard.is_paused();
+    if (metrics.disk_paused)
+      metrics.not_serving_reason = "this node gets no writes until its disk has room";
     if (metrics.not_serving_reason.empty() && !has_passed_readiness_check_) {
       metrics.not_serving_reason = why_unsafe_to_stop_a_peer(
           components_, topology, components_.clock.now_ms() < must_reach_voters_until_ms_);

@@ -69,6 +69,7 @@ struct NodeMetrics {
   std::map<NodeId, Histogram> round_trip_histograms;
   StoreStats store_stats;
   bool disk_low = false;
+  bool disk_paused = false;  // a leader sends this node no entries, because the disk is low
   std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none
 
   // The health probes in admin/pages.hpp use the remaining fields.

@@ -234,10 +234,11 @@ class SnapshotDirectory {
       GroupId group, Index index);
 
   // Returns a writer for an incoming snapshot. Returns an error if its directory can't be created,
-  // or if an earlier transfer has shown that the disk is too small.
+  // or if an earlier transfer has shown that the disk is too small. `old_data_bytes` is the size of
+  // the data that the snapshot will replace.
   [[nodiscard]] Result<std::shared_ptr<SnapshotWriter>> create_writer(
       const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& column_family_options,
-      DiskSpace& disk_space);
+      DiskSpace& disk_space, std::uint64_t old_data_bytes);
   // Returns whether a snapshot exists or is being built. A snapshot has hard links to RocksDB's
   // table files. These links keep the files' disk space from being freed.
   [[nodiscard]] bool has_or_is_building_snapshot() const {
@@ -663,9 +664,11 @@ inline std::shared_ptr<const store_detail::SnapshotOnDisk> SnapshotDirectory::un
 // space the whole snapshot needs. Later transfers are refused until that much space is free.
 inline Result<std::shared_ptr<SnapshotWriter>> SnapshotDirectory::create_writer(
     const SnapshotMetadata& metadata, const rocksdb::ColumnFamilyOptions& column_family_options,
-    DiskSpace& disk_space) {
-  const std::uint64_t min_free_bytes =
-      std::min<std::uint64_t>(disk_space.reserve_bytes() / 2, 256 << 20);
+    DiskSpace& disk_space, std::uint64_t old_data_bytes) {
+  std::uint64_t min_free_bytes = std::min<std::uint64_t>(disk_space.reserve_bytes() / 2, 256 << 20);
+  // A snapshot that frees space may be the only way out for a node that has used up its reserve.
+  if (metadata.size_bytes < old_data_bytes)
+    min_free_bytes = std::min(min_free_bytes, disk_space.free_bytes() / 2);
   const Error disk_full_error{
       "the disk of " + path_ + " has no room for a snapshot of " +
       std::to_string(metadata.size_bytes >> 20) +

@@ -15,6 +15,7 @@ namespace seshat {
 struct StoreMeasurements {
   std::uint64_t rocksdb_size_bytes = 0;  // total size of RocksDB's tables and memtables
   std::uint64_t free_disk_bytes = 0;     // free space of the file system
+  std::uint64_t disk_reserve_bytes = 0;  // with less free space, the disk is low
   // Estimated sizes of the state machines' data on disk. `live_bytes` is current data, and
   // `dead_bytes` is deleted or overwritten data.
   std::uint64_t live_bytes = 0;
