@@ -118,3 +118,23 @@ def test_dead_shard(start_cluster):
     contains(primary.page("/metrics"), "\nseshat_sql_outbox_waiting 1")
     dead.start()
     require(lambda: primary.redis("GET", lost) == b"1", "the command runs when its shard is back")
+
+
+@pytest.mark.waits
+def test_low_disk(start_cluster):
+    """on a low disk, at_commit can only delete, and commands that have committed wait for room"""
+    node = start_cluster(1, {"limits.min_free_disk_mb": 400}, disk_mb=1000).primary()
+    writable = "SET default_transaction_read_only = off"
+    node.redis("SET", "old", 1)
+    with contextlib.closing(node.connect()) as early:
+        early.cursor().execute("BEGIN; SET LOCAL seshat.wait = off; SELECT seshat.at_commit('INCR', 'early')")
+        filler = node.fill_disk(290)
+        require(lambda: not node.try_sql(writable, "BEGIN; SELECT seshat.at_commit('SET', 'probe', '1')"), "it refuses", 20)
+        for command in ("'SET', 'new', '1'", "'EVAL', 'return 1', '0'"):
+            contains(refusal(node, writable, f"SELECT seshat.at_commit({command})"), "disk full")
+        node.sql(writable, "SELECT seshat.at_commit('DEL', 'old')")
+        early.cursor().execute("COMMIT")
+    require(lambda: node.superuser("SELECT FROM seshat.outbox WHERE batch IS NOT NULL", "app"), "its turn has come")
+    same([node.redis("GET", key) for key in ("old", "new", "early")], [None] * 3)
+    filler.unlink()
+    require(lambda: node.redis("GET", "early") == b"1", "the command has run")

@@ -19,6 +19,7 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -52,7 +53,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   }
 
   // Refreshes this object's copies of the routing table, the access rules and the cluster's version
-  // and features.
+  // and features, and the list of shards whose disks are low.
   void refresh_cluster_state(AclStatus access) {
     const std::lock_guard lock(mutex_);
     if (routing_table_.shard_map().epoch != store_.routing_table().shard_map().epoch) {
@@ -60,6 +61,10 @@ class SqlRedisBridge final : public sql::RedisBridge {
       outbox_routing_table_ = make_outbox_routing_table(routing_table_);
     }
     limits_.database_count = std::min(configured_database_count_, routing_table_.database_count());
+    full_shards_.clear();
+    for (const GroupId shard : store_.routing_table().shards()) {
+      if (store_.is_disk_full(shard)) full_shards_.insert(shard);
+    }
     acl_status_ = access;
     cluster_version_ = store_.cluster_version();
     all_nodes_have_lua_ = store_.all_nodes_have_lua();
@@ -68,6 +73,16 @@ class SqlRedisBridge final : public sql::RedisBridge {
   [[nodiscard]] AclStatus acl_status() const override { return acl_status_; }
   [[nodiscard]] bool needs_unavailable_lua(const sql::RedisCommand& redis_command) const override {
     return !all_nodes_have_lua_ && is_script(redis_command);
+  }
+  // Every script counts as adding data, because it must not fail for lack of space after the commit.
+  [[nodiscard]] bool lacks_disk_space(const sql::RedisCommand& redis_command) const override {
+    const std::lock_guard lock(mutex_);
+    if (full_shards_.empty()) return false;
+    const std::vector<std::string_view> args(redis_command.args.begin(), redis_command.args.end());
+    const Command* command = kv::find(args);
+    return command != nullptr && (command->has_flag(kDenyOom) || command->has_flag(kScripting)) &&
+           full_shards_.contains(
+               routing_table_.shard_of(redis_command.database, outbox::slot_of_command(args)));
   }
 
   void run_command(sql::RedisCommand redis_command, bool may_write,
@@ -143,7 +158,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     store_.post([this, batch = std::move(batch), done = std::move(done)] {
       refresh_cluster_state(acl_status_);
       if (std::ranges::any_of(batch.rows, [this](const OutboxRow& row) {
-            return needs_newer_cluster_version(row);
+            return needs_newer_cluster_version(row) || lacks_disk_space(row.command);
           }))
         return done({});
       const auto result_and_pending_count = std::make_shared<std::pair<BatchResult, std::size_t>>(
@@ -268,14 +283,15 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_table_, outbox_routing_table_ and limits_. The event loop writes them, and other
-  // threads read them.
+  // Guards routing_table_, outbox_routing_table_, limits_ and full_shards_. The event loop writes
+  // them, and other threads read them.
   mutable std::mutex mutex_;
   RoutingTable routing_table_ = store_.routing_table();
   // Maps each key to its outbox queue; see make_outbox_routing_table().
   RoutingTable outbox_routing_table_ = make_outbox_routing_table(routing_table_);
   const std::uint32_t configured_database_count_;
   kv::Limits limits_;
+  std::set<GroupId> full_shards_;
   CallbackWaiters waiters_;
   // Whether Redis clients are subject to access control.
   std::atomic<AclStatus> acl_status_{AclStatus::kUnknown};

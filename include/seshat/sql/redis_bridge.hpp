@@ -60,6 +60,8 @@ class RedisBridge {
       const RedisCommand& command) const = 0;
   // Returns whether `command` is a script and some node can't run scripts now.
   [[nodiscard]] virtual bool needs_unavailable_lua(const RedisCommand& command) const = 0;
+  // Returns whether `command` may add data to a shard whose disks are low.
+  [[nodiscard]] virtual bool lacks_disk_space(const RedisCommand& command) const = 0;
   // Executes the Redis commands in `batch`, skipping those that were already executed.
   virtual void execute_batch(OutboxBatch batch, std::function<void(BatchResult)> done) = 0;
   // Returns whether Redis clients are subject to access control.

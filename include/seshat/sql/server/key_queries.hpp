@@ -154,6 +154,11 @@ class RedisQueryHandler {
     if (!shard) return encode_error_response(shard.error().text);
     if (environment_.redis_bridge.needs_unavailable_lua(command))
       return encode_error_response("scripts need Lua on every node");
+    if (environment_.redis_bridge.lacks_disk_space(command)) {
+      return pgwire::encode_error_or_notice(
+          "ERROR", "53100",
+          "disk full: less than limits.min_free_disk_mb is left, so at_commit can only delete");
+    }
     using postgres::parse_uint_or_zero;
     const Result<void> registered = environment_.register_at_commit_call(
         {parse_uint_or_zero(words[1]), parse_uint_or_zero(words[2]), parse_uint_or_zero(words[3]),
