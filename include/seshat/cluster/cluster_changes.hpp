@@ -395,7 +395,8 @@ class ClusterChangeCoordinator {
     for (const GroupId id : placement_->shards_on_node(node))
       shard_list += " " + std::to_string(id.value);
     return "its replicas are being moved away, which waits for shards" + shard_list +
-           " (if most of their nodes are lost, see seshat recover --help)";
+           " (other nodes need room for them; if most of their nodes are lost, see seshat recover "
+           "--help)";
   }
   // Adds each group's commit index to `commit_index_samples_`, once per tick. Keeps the samples of
   // the last kMaxLearnerLagMs, plus one older sample.

@@ -48,6 +48,7 @@
 #include "seshat/cluster/preferred_leaders.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/replica_choice.hpp"
+#include "seshat/cluster/returning_nodes.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -103,6 +104,11 @@ class Placement {
   }
   [[nodiscard]] bool is_node_leaving(NodeId node) const {
     return shard_map_ && contains_node(shard_map_->leaving_nodes, node);
+  }
+  // Keeps the places of `node`, which has lost its disk, vacant until it has joined again.
+  void expect_return_of(NodeId node) {
+    returning_nodes_.add(node, dependencies_.membership.record()->members.at(node).incarnation,
+                         *shard_map_, dependencies_.clock.now_ms());
   }
   // Returns the shards that still have `node` as a member, or whose leader may still add `node`.
   // Call this function on the leader of the system group.
@@ -335,6 +341,9 @@ class Placement {
   [[nodiscard]] std::set<GroupId> unusable_empty_shards() const;
   void update_placement(ShardMap& map, const OperatorOverrides& overrides) const;
   void place_replicas(ShardMap& map, const ReplicaHosts& hosts) const;
+  // Returns the disk space of `node` for more replicas, after those that are on their way to it.
+  [[nodiscard]] std::uint64_t room_bytes_of(NodeId node) const;
+  [[nodiscard]] NeedsByShard shard_needs(const ShardMap& map) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts_if_safe(const ReplicaHosts& hosts,
                                                         std::size_t min_host_count) const;
   [[nodiscard]] KeyMoveStatus key_move_status(const ShardMap& map) const;
@@ -353,6 +362,8 @@ class Placement {
   std::deque<ShardState> shard_states_;  // only the shards that are on selected nodes
   std::array<ShardState*, kMaxGroups> shard_states_by_id_{};
   std::set<NodeId> low_disk_nodes_;
+  std::map<NodeId, std::uint64_t> reported_room_bytes_;  // free space above the reserve, if known
+  ReturningNodes returning_nodes_;
   std::map<NodeId, std::vector<NodeId>> reachable_nodes_by_peer_;
   std::optional<std::uint64_t> partitioned_since_ms_;
   std::optional<ShardMap> shard_map_;
@@ -435,7 +446,8 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
   ReplicaHosts hosts;
   for (const auto& [node, info] : dependencies_.membership.record()->members) {
     if (info.state == MemberState::kActive)
-      hosts[node] = {info.zone, dependencies_.can_reach(node), has_disk_space(node)};
+      hosts[node] = {info.zone, dependencies_.can_reach(node), has_disk_space(node),
+                     room_bytes_of(node)};
   }
   std::vector<NodeId> leaving_nodes = std::exchange(map.leaving_nodes, {});
   leaving_nodes.insert(leaving_nodes.end(), overrides.leaving_nodes.begin(),
@@ -455,6 +467,28 @@ inline void Placement::update_placement(ShardMap& map, const OperatorOverrides& 
   choose_recovery_nodes(map, hosts);
 }
 
+inline std::uint64_t Placement::room_bytes_of(NodeId node) const {
+  if (!shard_map_ || !reported_room_bytes_.contains(node)) return UINT64_MAX;
+  std::uint64_t room_bytes = reported_room_bytes_.at(node);
+  for (const ShardState& shard : shard_states_) {
+    if (contains_node(shard_map_entry(shard.id())->replicas, node) &&
+        !shard.replica_reports.contains(node))
+      room_bytes -= std::min(room_bytes, shard.usage.size_bytes);
+  }
+  return room_bytes;
+}
+
+inline NeedsByShard Placement::shard_needs(const ShardMap& map) const {
+  NeedsByShard needs;
+  for (const GroupInfo& info : map.shards) {
+    if (!is_partially_replicated(info.id) || !info.owns_keys() || info.replicas.empty()) continue;
+    needs[info.id] = {shard_state(info.id).usage.size_bytes,
+                      returning_nodes_.of_shard(info.id, *dependencies_.membership.record(), map,
+                                                dependencies_.clock.now_ms())};
+  }
+  return needs;
+}
+
 // Chooses the replicas and the preferred leader of each placed shard. Replicas are rebalanced one
 // at a time, and only while the cluster is stable. Empty shards are not rebalanced.
 inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) const {
@@ -470,8 +504,11 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
     for (const GroupInfo& shard : partial_map.shards)
       *std::ranges::find(map.shards, shard.id, &GroupInfo::id) = shard;
   };
+  const NeedsByShard needs = shard_needs(map);
+  std::set<NodeId> lost_nodes(map.leaving_nodes.begin(), map.leaving_nodes.end());
+  std::erase_if(lost_nodes, [this](NodeId node) { return can_any_node_reach(node); });
   for (ShardMap* partial_map : {&map_of_nonempty_shards, &map_of_empty_shards}) {
-    restore_replication_factor(*partial_map, hosts);
+    restore_replication_factor(*partial_map, hosts, needs, lost_nodes);
     copy_shards_into_map(*partial_map);
   }
   const bool is_stable =
@@ -481,10 +518,10 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
                             return members_match_shard_map(shard) || is_empty_and_leaderless(shard);
                           }) &&
       std::ranges::all_of(hosts, [](const auto& host) { return host.second.is_reachable; });
-  const bool has_placement_changed = is_stable
-                                         ? rebalance_one_replica(map_of_nonempty_shards, hosts)
-                                         : !shard_map_ || map.shards != shard_map_->shards ||
-                                               shards_with_keys != key_owning_groups(*shard_map_);
+  const bool has_placement_changed =
+      is_stable ? rebalance_one_replica(map_of_nonempty_shards, hosts, needs)
+                : !shard_map_ || map.shards != shard_map_->shards ||
+                      shards_with_keys != key_owning_groups(*shard_map_);
   if (has_placement_changed) balance_preferred_leaders(map_of_nonempty_shards.shards);
   for (GroupInfo& shard : map_of_nonempty_shards.shards) {
     if (is_partially_replicated(shard.id)) continue;  // set `initial_members` only for new shards
@@ -742,6 +779,12 @@ inline void Placement::add_shard_state_to(NodeStatus& own_status) const {
 
 inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   status.disk_low ? void(low_disk_nodes_.insert(from)) : void(low_disk_nodes_.erase(from));
+  if (status.free_disk_bytes != 0) {
+    reported_room_bytes_[from] =
+        status.free_disk_bytes - std::min(status.free_disk_bytes, status.disk_reserve_bytes);
+  } else if (status.disk_bytes_for_moves != 0) {  // release 1.1
+    reported_room_bytes_[from] = status.disk_bytes_for_moves;
+  }
   if (status.move) on_move_report(*status.move);
   reachable_nodes_by_peer_[from] = status.reachable_voters;
   leader_priorities_.on_peer_status(from, status);

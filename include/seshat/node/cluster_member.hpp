@@ -714,6 +714,7 @@ inline void ClusterMember::remove_member_for_rejoin(
   };
   if (const auto refusal_reason = why_cannot_replace_member(node, is_self_or_connected, placement_))
     return send_reply({CallStatus::kNotReady, *refusal_reason});
+  placement_.expect_return_of(node);
   change_coordinator_->route_admin_request(
       {AdminAction::kLeave, node}, [this, node, send_reply](const CallReply& reply) {
         if (reply.status == CallStatus::kAccepted)

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "seshat/cluster/preferred_leaders.hpp"
+#include "seshat/cluster/returning_nodes.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::replica_choice_test {
@@ -106,6 +107,51 @@ TEST_CASE("no replica moves to a full disk") {
   ReplicaHosts on = hosts(4);
   on[NodeId{4}].has_disk_space = false;
   CHECK_FALSE(rebalance_one_replica(map, on));
+}
+
+TEST_CASE("balancing moves only as much as a disk can hold") {
+  ShardMap map = founded_on(hosts(3));
+  ReplicaHosts on = hosts(4);
+  on[NodeId{4}].room_bytes = 100;
+  CHECK_FALSE(rebalance_one_replica(map, on, {{GroupId{}, {100}}}));
+  CHECK(rebalance_one_replica(map, on, {{GroupId{}, {50}}}));
+}
+
+TEST_CASE("a replica that fits nowhere stays on its leaving node, unless that node is lost") {
+  ShardMap map = founded_on(hosts(3));
+  ReplicaHosts on = hosts(4);
+  on.erase(NodeId{3});
+  on[NodeId{4}].room_bytes = 650;
+  const NeedsByShard needs = {{GroupId{}, {100}}};
+  restore_replication_factor(map, on, needs);
+  CHECK(choice_detail::replica_count_on(map, NodeId{3}) == 6);
+  on[NodeId{4}].room_bytes = 50;
+  CHECK_FALSE(rebalance_one_replica(map, on, needs));
+  restore_replication_factor(map, on, needs, {NodeId{3}});
+  CHECK(choice_detail::replica_count_on(map, NodeId{3}) == 0);
+  CHECK(choice_detail::replica_count_on(map, NodeId{4}) == 6);
+}
+
+TEST_CASE("the place of a returning node stays vacant, and the node gets it back") {
+  ShardMap map{{{.id = {}, .replicas = {{1}, {2}, {4}}}}, 3};
+  const NeedsByShard needs = {{GroupId{}, {100, {NodeId{4}}}}};
+  restore_replication_factor(map, hosts(3), needs);
+  CHECK(map.shards[0].replicas == std::vector<NodeId>{{1}, {2}});
+  restore_replication_factor(map, hosts(4), needs);
+  CHECK(map.shards[0].replicas == std::vector<NodeId>{{1}, {2}, {4}});
+}
+
+TEST_CASE("a shard does not wait for a node that takes too long, or leaves again") {
+  ShardMap map = founded_on(hosts(3), 1);
+  ClusterMembership membership;
+  membership.members[NodeId{3}].incarnation = 7;
+  ReturningNodes returning;
+  returning.add(NodeId{3}, 7, map, 0);
+  map.leaving_nodes = {NodeId{3}};
+  CHECK(returning.of_shard({}, membership, map, 1).size() == 1);
+  CHECK(returning.of_shard({}, membership, map, ReturningNodes::kTimeoutMs).empty());
+  membership.members[NodeId{3}].incarnation = 8;
+  CHECK(returning.of_shard({}, membership, map, 1).empty());
 }
 
 }  // namespace seshat::replica_choice_test
