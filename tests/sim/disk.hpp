@@ -283,6 +283,24 @@ class Disk {
     pages_lost = false;
   }
 
+  // Its size, for small_disks.hpp. Without a capacity, the free space is 0, which means unknown.
+  static constexpr std::uint64_t kReserveBytes = 60'000;
+  std::uint64_t capacity_bytes = 0;
+  [[nodiscard]] std::uint64_t data_bytes(GroupId group) const {
+    std::uint64_t bytes = 0;
+    for (const auto& [key, value] : written_.groups.at(group).records)
+      bytes += key.size() + value.size();
+    return bytes;
+  }
+  [[nodiscard]] std::uint64_t used_bytes() const {
+    std::uint64_t bytes = 0;
+    for (const auto& [id, group] : written_.groups) bytes += data_bytes(id);
+    return bytes;
+  }
+  [[nodiscard]] std::uint64_t free_bytes() const {
+    return capacity_bytes == 0 ? 0 : capacity_bytes - std::min(capacity_bytes, used_bytes());
+  }
+
   // What is wrong with it
   std::uint64_t slow = 0;           // faults that make it so
   std::uint64_t sync_delay_us = 0;  // each sync takes this much longer

@@ -402,6 +402,11 @@ inline Scenario draw_scenario(std::uint64_t seed) {
   return seed < kFirstSeedWithShards ? draw_one_shard(seed) : draw_many_shards(seed);
 }
 
+// Whether the run ends with the trial of small_disks.hpp.
+inline bool has_small_disks(const Scenario& scenario) {
+  return scenario.seed % 8 == 6 && scenario.plot.empty();
+}
+
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
 inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view kind) {
   if (kind == "shards") return scenario.routing.is_database_sharded(0);
@@ -409,6 +414,7 @@ inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view
   if (kind == "moves" || kind == "liveness") return scenario.plot == kind;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
+  if (kind == "small-disks") return has_small_disks(scenario);
   if (kind == "leases") return scenario.hunts_leases;
   if (kind == "transactions") return !scenario.transactors.empty();
   if (kind == "queues") return scenario.queue_clients > 0;

@@ -49,6 +49,7 @@
 #include "sim/retrying_clients.hpp"
 #include "sim/scenario.hpp"
 #include "sim/shard_trials.hpp"
+#include "sim/small_disks.hpp"
 #include "sim/tallies.hpp"
 #include "sim/transactors.hpp"
 #include "sim/world.hpp"
@@ -294,6 +295,7 @@ inline void Simulation::play() {
     mover_.check(in_database_0);
   }
   check_end();
+  if (has_small_disks(scenario_)) SmallDisks(world_, scenario_, cluster_, patience_us()).run();
   if (scenario_.network.bytes_per_ms != 0) try_burst(world_, scenario_, cluster_);
   if (scenario_.replication_factor > 1) {
     if (scenario_.plot == "clones") NodeTrials(world_, scenario_, cluster_).start_clones();

@@ -104,7 +104,15 @@ class SimulatedStorage final : public Storage {
       done({copy, &copy->map});
     });
   }
-  [[nodiscard]] StoreStats stats() const override { return {}; }
+  [[nodiscard]] StoreStats stats() const override {
+    StoreStats stats;
+    stats.free_disk_bytes = disk_.free_bytes();
+    if (disk_.capacity_bytes != 0) stats.disk_reserve_bytes = Disk::kReserveBytes;
+    return stats;
+  }
+  [[nodiscard]] std::uint64_t data_size_bytes(GroupId group) const override {
+    return disk_.capacity_bytes == 0 ? 0 : disk_.data_bytes(group);
+  }
 
   // LogStore and Applier
   void append(GroupId group, raft::Write write) override;
@@ -121,7 +129,9 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] std::uint64_t log_bytes_up_to(GroupId group, Index last) const override;
   void compact_log(GroupId group, Index to) override;
   void request_flush(GroupId /*group*/) override { write_out_after(random_.between(50, 5000)); }
-  [[nodiscard]] bool disk_low() const override { return false; }
+  [[nodiscard]] bool disk_low() const override {
+    return disk_.capacity_bytes != 0 && disk_.free_bytes() < Disk::kReserveBytes;
+  }
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override;
   void open_snapshot(GroupId group, Index index, OpenCallback done) override;
