@@ -45,6 +45,7 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/move_plans.hpp"
+#include "seshat/cluster/move_status.hpp"
 #include "seshat/cluster/preferred_leaders.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/cluster/replica_choice.hpp"
@@ -346,7 +347,6 @@ class Placement {
   [[nodiscard]] NeedsByShard shard_needs(const ShardMap& map) const;
   [[nodiscard]] ReplicaHosts without_dead_hosts_if_safe(const ReplicaHosts& hosts,
                                                         std::size_t min_host_count) const;
-  [[nodiscard]] KeyMoveStatus key_move_status(const ShardMap& map) const;
   // Chooses a node to recover each shard that has lost its majority.
   void choose_recovery_nodes(ShardMap& map, const ReplicaHosts& hosts) const;
   [[nodiscard]] std::vector<NodeId> members_ready_to_vote(const raft::Raft& raft, GroupId shard_id,
@@ -553,46 +553,6 @@ inline ReplicaHosts Placement::without_dead_hosts_if_safe(const ReplicaHosts& ho
       live_hosts.erase(node);
   }
   return live_hosts;
-}
-
-inline KeyMoveStatus Placement::key_move_status(const ShardMap& map) const {
-  if (!map.plan) return {};
-  const MovePlan& plan = *map.plan;
-  KeyMoveStatus status{
-      plan.number,
-      plan.description,
-      has_pending_key_moves(map),
-      plan.is_cancelled,
-      100 * plan.moved_slots_and_databases / std::max(plan.total_slots_and_databases, 1U),
-      {},
-      0,
-      {}};
-  if (!status.is_active) return status;
-  const Move move = map.move ? *map.move : move_plans::next_move(map);
-  const auto shard_name = [](GroupId id) { return "shard " + std::to_string(id.value); };
-  status.current_step =
-      move.decision == Move::Decision::kNone
-          ? "copying " + move.keys.to_string() + " from " + shard_name(move.from) + " to " +
-                shard_name(move.to)
-          : "deleting the copy of " + move.keys.to_string() + " in " +
-                shard_name(move.decision == Move::Decision::kMoved ? move.from : move.to);
-  if (latest_move_report_.move_number == move.number) {
-    status.sent_bytes = latest_move_report_.sent_bytes;
-    status.problem = latest_move_report_.problem;
-    const std::size_t moving_slot_or_database_count =
-        move.decision == Move::Decision::kNone ? move.keys.to_bitset().count() : 0;
-    status.percent_done += static_cast<std::uint32_t>(moving_slot_or_database_count *
-                                                      latest_move_report_.percent_copied /
-                                                      plan.total_slots_and_databases);
-  }
-  if (status.problem.empty() && last_ended_move_report_.move_number > plan.number)
-    status.problem = last_ended_move_report_.problem;
-  status.percent_done = std::min(status.percent_done, 99U);
-  for (const GroupId id : {move.to, move.from, kSystemGroup}) {
-    if (replicas_.contains(id) && leader(id) == NodeId{})
-      status.problem = (id == kSystemGroup ? "the cluster" : shard_name(id)) + " has no leader";
-  }
-  return status;
 }
 
 // ---- A lost majority ----------------------------------------------------------------------------
@@ -929,7 +889,9 @@ inline void Placement::add_shard_state_to(Topology& topology, bool forwards_all_
     topology.epoch.value += term.value;
     topology.has_any_leader = topology.has_any_leader || topology.shards.back().has_leader;
   }
-  topology.move_status = key_move_status(map);
+  topology.move_status = key_move_status(
+      map, latest_move_report_, last_ended_move_report_,
+      [this](GroupId id) { return replicas_.contains(id) && leader(id) == NodeId{}; });
   if (forwards_all_slots)
     topology.all_slots_shard =
         describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
