@@ -129,6 +129,16 @@ struct Configuration {
     return is_voter(id) || std::find(learners.begin(), learners.end(), id) != learners.end();
   }
 
+  // Returns whether the voters for which `counts(id)` is true can decide: a majority of `voters`
+  // and, during a change, of `outgoing`.
+  template <class Predicate>
+  [[nodiscard]] bool is_quorum(Predicate counts) const {
+    const auto is_majority_of = [&](const std::vector<NodeId>& nodes) {
+      return 2 * std::count_if(nodes.begin(), nodes.end(), counts) > std::ssize(nodes);
+    };
+    return is_majority_of(voters) && (!is_joint() || is_majority_of(outgoing));
+  }
+
   friend bool operator==(const Configuration&, const Configuration&) = default;
 };
 

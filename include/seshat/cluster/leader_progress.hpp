@@ -79,12 +79,7 @@ class LeaderProgress {
   }
   [[nodiscard]] static bool is_majority(const std::set<NodeId>& nodes,
                                         const raft::Configuration& members) {
-    const auto is_majority_of = [&](const std::vector<NodeId>& voters) {
-      return 2 * std::ranges::count_if(voters, [&](NodeId id) { return nodes.contains(id); }) >
-             std::ssize(voters);
-    };
-    return is_majority_of(members.voters) &&
-           (!members.is_joint() || is_majority_of(members.outgoing));
+    return members.is_quorum([&](NodeId id) { return nodes.contains(id); });
   }
 
   const Dependencies dependencies_;

@@ -101,12 +101,7 @@ struct GroupDisks {
   }
   template <class Predicate>
   [[nodiscard]] bool is_majority(Predicate predicate) const {
-    const auto is_majority_of = [&](const std::vector<NodeId>& voters) {
-      return 2 * std::ranges::count_if(voters, [&](NodeId id) { return predicate(disks.at(id)); }) >
-             std::ssize(voters);
-    };
-    return is_majority_of(members.voters) &&
-           (!members.is_joint() || is_majority_of(members.outgoing));
+    return members.is_quorum([&](NodeId id) { return predicate(disks.at(id)); });
   }
 };
 
