@@ -482,7 +482,7 @@ inline void Node::tick() {
   // A new fork must not write to the WAL archive under the name of the original.
   if (sql_group_ && !membership.is_record_inherited())
     sql_group_->update_cluster_view(membership.desired_configuration(), membership.record(),
-                                    storage_->disk_low());
+                                    storage_->disk_low(), disk_guard_.sql_needs_low_disk());
   client_store_.backup_source().tick();
   client_store_.tick();
   move_runner_.tick();

@@ -135,7 +135,7 @@ def test_last_copy(start_cluster):
     same(empty.page("/ready"), "")
     good.stop()
     require(lambda: "commits wait" in primary.own("problem"), "the primary says that commits wait")
-    writer = threading.Thread(target=primary.try_sql, args=["INSERT INTO t VALUES (2)"])
+    writer = threading.Thread(target=primary.try_sql, args=["SET default_transaction_read_only = off", "INSERT INTO t VALUES (2)"])
     writer.start()
     writer.join(1)
     assert writer.is_alive(), "a commit was acknowledged with the only copy"
@@ -242,6 +242,21 @@ def test_hung_primary(start_cluster):
             list(map(step, busy))
         idle.cursor().execute("SELECT")
     same(cluster.await_healthy(), primary)
+
+
+@pytest.mark.long
+def test_low_disk_and_a_dead_node(start_cluster):
+    """SQL is read-only while each commit would need the one disk that is low"""
+    cluster = start_cluster(3, {"limits.min_free_disk_mb": 400}, disk_mb=1000)
+    primary, (low, dead) = cluster.await_healthy(), cluster.replicas()
+    is_read_only = lambda: primary.sql("SHOW default_transaction_read_only") == [("on",)]  # noqa: E731
+    low.fill_disk(290)
+    require(lambda: low.count("the disk is low"), "it has noticed")
+    primary.sql("CREATE TABLE t ()")
+    dead.stop()
+    require(is_read_only, "writes are refused", 20)
+    dead.start()
+    require(lambda: not is_read_only(), "writes are accepted again")
 
 
 @pytest.mark.long

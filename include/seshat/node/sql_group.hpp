@@ -77,7 +77,7 @@ class SqlGroup final : public Group, public sql::RaftGroup {
   // even before start().
   void update_cluster_view(const raft::Configuration& configuration,
                            const std::optional<ClusterMembership>& membership_record,
-                           bool is_disk_low);
+                           bool is_disk_low, bool needs_low_disk = false);
   // Lets the Raft replica do its pending work, and updates the sql::RaftGroupView that other
   // threads read. The view is updated both before and after Raft's work. Raft may send a message
   // that lets another node lead, and other threads must first see that this node's lease has ended.
@@ -287,12 +287,13 @@ inline void SqlGroup::tick() {
 
 inline void SqlGroup::update_cluster_view(const raft::Configuration& configuration,
                                           const std::optional<ClusterMembership>& membership_record,
-                                          bool is_disk_low) {
+                                          bool is_disk_low, bool needs_low_disk) {
   const std::lock_guard lock(mutex_);
   group_view_.voters = group_view_.members = configuration.voters;
   group_view_.members.insert(group_view_.members.end(), configuration.learners.begin(),
                              configuration.learners.end());
   group_view_.is_disk_low = is_disk_low;
+  group_view_.needs_low_disk = needs_low_disk;
   group_view_.is_disk_stalled = replica_ && raft().disk_stalled();
   group_view_.may_create_database = membership_record && !membership_record->has_restored_sql;
   if (membership_record) group_view_.recovery_id = membership_record->sql_recovery_id;

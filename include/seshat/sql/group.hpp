@@ -34,6 +34,7 @@ struct RaftGroupView {
   std::vector<NodeId> members;  // all members of the cluster
   std::vector<NodeId> voters;
   bool is_disk_low = false;
+  bool needs_low_disk = false;  // each commit needs a node whose disk is low (node/disks/guard.hpp)
   bool is_disk_stalled = false;  // Raft can't save a vote, so this node can't be elected
   bool is_stopping = false;
   std::optional<NodeId> transfer_target;  // target of a requested leadership transfer; 0: any node

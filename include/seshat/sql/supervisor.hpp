@@ -614,7 +614,8 @@ inline void PostgresSupervisor::run_primary_maintenance() {
   raft::require(local_copy_metadata_.kind == LocalCopyMetadata::Kind::kPrimary,
                 "a primary serves without its record (guarantee 3)");
   const WalMetadata& wal_metadata = group_view_.wal_metadata;
-  is_read_only_ = group_view_.is_disk_low || !node_reports_.majority_has_disk_space(group_view_);
+  is_read_only_ = group_view_.is_disk_low || group_view_.needs_low_disk ||
+                  !node_reports_.majority_has_disk_space(group_view_);
   postgres_.set_read_only(is_read_only_);
   const auto update_group_replica_list = [&] {
     group_.set_replicas(

@@ -67,6 +67,12 @@ class DiskGuard {
     return found != states_.end() && found->second.needs_low_disk;
   }
 
+  [[nodiscard]] bool sql_needs_low_disk() const {
+    return std::ranges::any_of(environment_.groups.replicas(), [this](const auto& entry) {
+      return entry.second->group_kind() == GroupKind::kSql && needs_low_disk(entry.first);
+    });
+  }
+
   // Returns whether the peers need a new status now. A fast disk can use up its reserve between two
   // regular reports.
   [[nodiscard]] bool is_status_dirty() const {
