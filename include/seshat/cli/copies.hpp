@@ -35,6 +35,11 @@ struct IdentityChange {
   if (config.node.id != identity.id.value || config.node.advertise_addr.empty())
     return Error{"give the new settings of node " + id +
                  ", with its node.id and its address for peers"};
+  std::string note;
+  if (identity.addr == config.node.advertise_addr && !identity.is_copy)
+    note =
+        "Its address has not changed. It comes from node.advertise_addr, or else from its "
+        "entry\nin cluster.initial_members.\n";
   identity.addr = config.node.advertise_addr;
   identity.relocated_at_ms = std::max(now_ms, identity.relocated_at_ms + 1);
   identity.own_ip.clear();
@@ -42,7 +47,8 @@ struct IdentityChange {
   return IdentityChange{identity, "Node " + id + " stays in its cluster, and gets the address " +
                                       identity.addr +
                                       ".\nThis must be its newest data: the node must not have run "
-                                      "elsewhere since it was copied.\n"};
+                                      "elsewhere since it was copied.\n" +
+                                      note};
 }
 
 namespace detail {

@@ -35,7 +35,8 @@ namespace seshat {
 
 inline constexpr std::string_view kCopyAdvice =
     "If the node has moved, and its old process will never run again, run `seshat relocate`. If "
-    "this is a copy, `seshat fork` makes it part of a new cluster. Give both the node's settings";
+    "this is a copy, `seshat fork` makes it part of a new cluster. Both need this node's --config "
+    "FILE";
 
 // Returns whether `addr` is a short form of `full_addr`, as "a:7379" is of "a.example.com:7379".
 [[nodiscard]] inline bool is_short_form_of(const std::string& addr, const std::string& full_addr) {

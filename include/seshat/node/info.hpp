@@ -390,9 +390,16 @@ inline std::string why_no_majority(const ClusterMember& local_member, const Repl
   return text;
 }
 
+inline std::string awaited_copies_text(const ClusterMember& local_member) {
+  return "all nodes of the fork; missing: " +
+         bootstrap_detail::format_initial_members(local_member.membership().awaited_copies());
+}
+
 inline std::string why_not_serving(const NodeComponents& node, const Replica& replica) {
   const std::string group_name = "group " + std::to_string(replica.group().value);
   if (replica.raft().has_halted()) return why_halted(replica);
+  if (!node.local_member.membership().awaited_copies().empty())
+    return "this node waits for " + awaited_copies_text(node.local_member);
   if (node.local_member.is_joining() || !node.local_member.routing().has_shard_map())
     return "this node is joining the cluster";
   if (node.snapshot_exchange.has_incoming_snapshot(replica.group())) {
@@ -523,8 +530,11 @@ class LiveNodeStatusView final : public NodeStatusView {
   [[nodiscard]] std::string startup_wait_reason() const override {
     const ClusterMember& local_member = components_.local_member;
     if (local_member.is_joining()) return local_member.joiner()->wait_reason();
-    if (const auto& copies = local_member.membership().awaited_copies(); !copies.empty())
-      return "all nodes of the fork; missing: " + bootstrap_detail::format_initial_members(copies);
+    if (!local_member.membership().awaited_copies().empty())
+      return awaited_copies_text(local_member);
+    for (const auto& [id, replica] : components_.groups.replicas()) {
+      if (replica->raft().has_halted()) return "the operator, because " + why_halted(*replica);
+    }
     const auto lacks_leader = [&](const auto& id_and_replica) {
       return id_and_replica.second->group_kind() != GroupKind::kSql &&
              local_member.placement().leader(id_and_replica.first) == NodeId{};
