@@ -630,7 +630,7 @@ struct GroupStatus {
   std::optional<TermStart> term_start = {};  // the latest one that the node knows
   // The data directory id of a peer that has committed other entries; 0: none.
   std::uint64_t conflicting_incarnation = 0;
-  // For node/disk_guard.hpp:
+  // For node/disks/guard.hpp:
   std::uint64_t data_size_bytes = 0;      // size of the replica; sent only while the disk is low
   std::vector<NodeId> paused_nodes = {};  // the members to which this leader sends no entries
   bool needs_low_disk = false;            // this leader can commit only with the help of a low disk
