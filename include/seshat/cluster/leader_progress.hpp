@@ -126,7 +126,10 @@ inline bool LeaderProgress::would_another_leader_commit(GroupId group, const raf
     have_all_failed = have_all_failed && node.disk_has_stalled;
     const bool is_syncing = status.last_index > std::max(status.durable_index, peer.match_index);
     const std::uint64_t idle_ms = wait.followers.at(peer.id).idle_ms;
-    if (peer.match_index > raft.commit_index() || is_syncing || idle_ms < timeout_ms) {
+    // Only an entry of this term can advance the commit index (§5.4.2).
+    const bool has_acked = peer.match_index > raft.commit_index() &&
+                           raft.log().term_at(peer.match_index) == raft.current_term();
+    if (has_acked || is_syncing || idle_ms < timeout_ms) {
       receivers.insert(peer.id);
     } else if (!peer.needs_snapshot && !node.disk_low &&
                status.applied_index >= status.commit_index) {
