@@ -832,6 +832,8 @@ class Raft {
   // A leader's sync is slow if it takes this many times as long as its followers' answers. Equal
   // disks can differ by a factor of two, because a write may have to wait for the sync before it.
   static constexpr std::uint64_t kSlowSyncFactor = 3;
+  // The same for a single stalled write, which may also have waited for the owner's other syncs.
+  static constexpr std::uint64_t kStalledSyncFactor = 5;
   // The thresholds of disk_is_slow(): the time of one sync, the number of syncs, and their period.
   static constexpr std::uint64_t kMinSlowSyncMs = 70;
   static constexpr std::uint64_t kMinSlowSyncCount = 5;
@@ -1055,7 +1057,7 @@ class Raft {
   void advance_leadership_transfer(std::uint64_t elapsed_ms);
 
   // Slow disks
-  [[nodiscard]] bool is_faster(const Peer& peer) const;
+  [[nodiscard]] bool is_faster(const Peer& peer, std::uint64_t factor) const;
   [[nodiscard]] bool has_faster_voter() const;
   void note_sync_duration(std::uint64_t duration_ms);
 
@@ -2463,23 +2465,25 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   }
 }
 
-// Returns whether `peer` has synced entries that this leader has not, and takes only a fraction of
+// Returns whether `peer` has synced entries that this leader has not, and takes under 1/`factor` of
 // the time that our oldest pending write has waited.
-inline bool Raft::is_faster(const Peer& peer) const {
+inline bool Raft::is_faster(const Peer& peer, std::uint64_t factor) const {
   const std::uint64_t waited_ms = timeout_clock_at_tick_ms_ - pending_writes_.front().issued_at_ms;
-  return peer.match_index > durable_index_ && kSlowSyncFactor * peer.last_ack_delay_ms < waited_ms;
+  return peer.match_index > durable_index_ && factor * peer.last_ack_delay_ms < waited_ms;
 }
 
 inline bool Raft::has_faster_voter() const {
   return std::any_of(peers_.begin(), peers_.end(), [this](const Peer& peer) {
-    return configuration().is_voter(peer.id) && is_faster(peer);
+    return configuration().is_voter(peer.id) && is_faster(peer, kStalledSyncFactor);
   });
 }
 
 // Counts a leader's sync as slow if a majority without the leader is much faster. Any other sync
 // halves the count, so that a few slow syncs among fast ones never add up.
 inline void Raft::note_sync_duration(std::uint64_t duration_ms) {
-  const auto one_if_faster = [this](const Peer& peer) { return is_faster(peer) ? 1U : 0U; };
+  const auto one_if_faster = [this](const Peer& peer) {
+    return is_faster(peer, kSlowSyncFactor) ? 1U : 0U;
+  };
   if (duration_ms < kMinSlowSyncMs || value_reached_by_majority(0, one_if_faster) == 0) {
     slow_sync_count_ /= 2;
   } else if (slow_sync_count_++ == 0) {

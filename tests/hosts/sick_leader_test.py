@@ -35,18 +35,21 @@ def test_a_large_entry_on_slow_links_costs_no_leader(network):
     assert nodes[0].of_groups("term") == terms
 
 
-def start_with_disks(network, delay_ms):
+def start_with_disks(network, delay_ms, *flags):
     """The syncs of a node are slow while its host has the file `slow`."""
-    nodes = [Node(network, number, FOUNDERS) for number in (1, 2, 3)]
+    nodes = [Node(network, number, FOUNDERS, *flags) for number in (1, 2, 3)]
     for node in nodes:
         node.start("env", f"LD_PRELOAD={RELAY.parent}/slow_fsync_shim.so", f"SESHAT_FSYNC_DELAY_MS={delay_ms}",
                    f"SESHAT_FSYNC_DELAY_WHILE={node.host.folder}/slow")  # fmt: skip
     await_ready(nodes)[0].client().set("first", 1)
+    # A new cluster first stores its records, which takes several syncs in a row.
+    assert eventually(lambda: all(node.client().info("persistence")["store_unsynced_age_ms"] == 0 and node.of_groups("configuration_index")[0] > 0
+                                  and node.of_groups("applied_index") == node.of_groups("last_index") for node in nodes))  # fmt: skip
     return leader_first(nodes)
 
 
 def test_a_leader_with_a_slow_disk_hands_over(network):
-    leader, follower, _ = start_with_disks(network, 300)
+    leader, follower, _ = start_with_disks(network, 300, "--raft.election_timeout_max_ms=3000")  # so it never counts as stalled
     (leader.host.folder / "slow").touch()
     with Writer(lambda: [follower.host.ip]) as writer:
         assert leader.logs("its disk is much slower")

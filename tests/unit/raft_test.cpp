@@ -717,8 +717,8 @@ TEST_CASE("a leader with a stalled disk stays while its followers are as slow", 
   static_cast<void>(leader.raft.propose(leader.now, payload("x")));
   leader.drain();
   CHECK_FALSE(transfers_within(leader, 1'500, 1));
-  CHECK_FALSE(transfers_within(leader, 3'000, 2));
-  CHECK(transfers_within(leader, 500, 2));  // now it has waited three times as long
+  CHECK_FALSE(transfers_within(leader, 6'200, 2));
+  CHECK(transfers_within(leader, 500, 2));  // now it has waited five times as long
 }
 
 TEST_CASE("a disk that writes a large entry has its time, as long as it is not slower than 4 MB/s",
