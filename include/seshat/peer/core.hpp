@@ -508,7 +508,7 @@ inline grpc::ChannelArguments make_channel_arguments(std::size_t max_receive_siz
 // The channel tries `candidate_ips` in order. If there are none, gRPC resolves the host name.
 [[nodiscard]] inline std::shared_ptr<grpc::Channel> open_peer_channel(
     NetworkCore& core, const std::string& addr, const IpAddresses& candidate_ips,
-    grpc::ClientContext& client_context, grpc::ChannelArguments arguments) {
+    grpc::ClientContext& client_context, const grpc::ChannelArguments& arguments) {
   const auto credentials = core.credentials.get();
   const AuthMethod method = core.auth_method_for(addr, *credentials);
   add_call_metadata(client_context, *credentials, method);
