@@ -349,48 +349,49 @@ $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 
 # Of a function that several objects contain, the linker keeps the first copy. So the best optimised come first.
 FIRST_O := $(BUDGET_O) $(UNITS_O)
+# A program appears only when it is complete, because `make check` runs tests while it links others.
 link = @echo "  LINK  $@"; $(CXX) $(FLAGS_$(VARIANT)) $(CXXFLAGS) $(LDFLAGS) \
-         $(filter $^,$(FIRST_O)) $(filter-out $(FIRST_O),$(filter %.o,$^)) -o $@
+         $(filter $^,$(FIRST_O)) $(filter-out $(FIRST_O),$(filter %.o,$^)) $(1) -o $@.new && mv -f $@.new $@
 
 NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-dev, or unpack \
             https://www.lua.org/ftp/lua-5.1.5.tar.gz in this folder
 
 $(B)/seshat: $(call objects,$(DAEMON_SRCS)) $(B)/link-flags
-	$(link) $(LINK_LIBS)
+	$(call link,$(LINK_LIBS))
 	@$(if $(filter yes,$(LUA)),,echo "$(NO_LUA)")
 $(CORE_BIN): $(call objects,$(CORE_UNITY)) $(MAIN_O) $(UNITS_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(UNIT_BIN): $(MAIN_O) $(call objects,$(OTHER_UNITY)) $(UNITS_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(CRASH_BIN): $(MAIN_O) $(call objects,$(call unity,crash)) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 # The tests of client sockets again, with the code for systems without epoll.
 $(B)/portable/%.o: private EXTRA := -DSESHAT_NO_EPOLL -Og
 $(B)/portable/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
 $(B)/portable_tests: $(MAIN_O) $(PORTABLE_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(UNITS_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 # One program for random, replayed and shrunk runs; the fixed seeds of `make unit-test` are tests/sim/*.cpp.
 $(B)/sim: $(call objects,$(SIM_DRIVER)) $(UNITS_O) $(B)/link-flags
-	$(link) $(LINK_LIBS)
+	$(call link,$(LINK_LIBS))
 $(B)/sim_sql: $(call objects,$(SQL_DRIVER)) $(COMMANDS_O) $(B)/link-flags
-	$(link) $(CORE_LIBS) -pthread $(LDLIBS)
+	$(call link,$(CORE_LIBS) -pthread $(LDLIBS))
 $(B)/fuzz: $(call objects,$(filter %_target.cpp,$(FUZZ_SRCS)) $(FUZZ_DRIVER)) $(B)/link-flags
-	$(link) -fsanitize=fuzzer $(LINK_LIBS)
+	$(call link,-fsanitize=fuzzer $(LINK_LIBS))
 $(B)/cluster_tests: $(MAIN_O) $(call objects,$(CLUSTER_UNITY)) $(UNITS_O) $(B)/link-flags
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(B)/bench_load: $(call objects,$(BENCH_SRCS)) $(B)/link-flags
-	$(link) $(PKG_LIBS) -pthread $(LDLIBS)
+	$(call link,$(PKG_LIBS) -pthread $(LDLIBS))
 $(B)/relay: $(B)/tests/hosts/relay.o $(B)/link-flags
-	$(link)
+	$(call link)
 # Without debug information: callgrind needs only names, and valgrind 3.19 can't read clang's DWARF 5.
 $(B)/budget: $(call objects,$(BUDGET_SRCS)) $(UNITS_O) $(B)/link-flags
-	$(link) -Wl,-S $(LINK_LIBS)
+	$(call link,-Xlinker -S $(LINK_LIBS))
 $(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
 	@mkdir -p $(@D)
-	$(link) $(CATCH_LIBS) $(LINK_LIBS)
+	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 
 -include $(patsubst %.o,%.d,$(call objects,$(CXX_SRCS) $(UNIT_SRCS) $(FUZZ_SRCS)) $(PORTABLE_O))
 .SECONDARY:
