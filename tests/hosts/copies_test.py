@@ -75,6 +75,25 @@ def test_a_second_process_with_the_same_name_never_counts(network):
     await_ready([leader, follower.start()])
 
 
+def test_a_clone_that_claims_the_name_does_not_replace_an_original_that_is_down(network):
+    leader, follower, other = leader_first(await_ready(start_three(network)))
+    twin = copy_of(follower, FOUNDERS, name=follower.host.name)
+    network.dns.names[follower.host.name] = follower.host.ip
+    write_bulk(leader, 50)
+    assert eventually(lambda: follower.of_groups("commit_index") == leader.of_groups("commit_index"))
+    follower.server.stop(signal.SIGTERM)  # it sends a last status
+    other.server.kill()  # it forgets that status
+    other.start()
+    assert eventually(lambda: other.host.run("curl", "-f", "localhost:9090/health").returncode == 0, 30, 0.1)
+    twin.start()
+    assert all(node.logs("has an old copy of the data") for node in (twin, leader, other))
+    leader.server.kill()
+    with pytest.raises(redis.RedisError):
+        other.client().set("with the twin", 1)
+    await_ready([leader.start(), other, follower.start()])
+    assert twin.server.process.wait(30) == 1
+
+
 def test_a_node_that_has_lost_power_returns_at_a_new_ip_address(network):
     first, second, third = await_ready(start_three(network))
     third.host.unplug()

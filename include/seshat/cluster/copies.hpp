@@ -8,6 +8,7 @@
 //   under another name                           the copy, before it opens a port
 //   on a machine that does not have the name     the copy, by DNS (peer/own_address.hpp)
 //   under the same name, while the member runs   the peers: the member still answers at that name
+//   under the same name, while it is down        the peers: old data, and no answer at that name
 //   under the name that the member has left      the peers: they know a later relocation
 //
 // The directory then does not start until the operator has said what it is:
@@ -23,6 +24,7 @@
 #define SESHAT_CLUSTER_COPIES_HPP
 
 #include <algorithm>
+#include <cstdint>
 #include <map>
 #include <optional>
 #include <string>
@@ -85,6 +87,15 @@ inline constexpr std::string_view kCopyAdvice =
   const bool is_fork =
       !a.cluster_id.empty() && !b.cluster_id.empty() && a.cluster_id != b.cluster_id;
   return !is_fork && a.incarnation == b.incarnation && a.run_id != b.run_id;
+}
+
+// Returns whether the process that sent `hello` has started without entries that its member had
+// already committed and synced, according to `earlier_status`.
+[[nodiscard]] inline bool has_older_data(const Hello& hello, const NodeStatus& earlier_status) {
+  std::uint64_t log_length = 0;
+  for (const GroupStatus& group : earlier_status.groups)
+    log_length += std::min(group.commit_index, group.durable_index).value;
+  return hello.run_id != 0 && hello.log_length < log_length;
 }
 
 // Turns a membership record of the original cluster into that of its fork, whose members

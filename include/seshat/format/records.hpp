@@ -550,9 +550,11 @@ struct Hello {
   std::uint32_t shard_count = 0;        // the number of shards; 0: the shard map is not known yet
   std::string zone = {};                // the sender's failure zone (setting node.zone)
   bool blocks_version_upgrade = false;  // the sender blocks upgrades: cluster.auto_upgrade is false
-  // The next two fields were added in release 1.2 (cluster/copies.hpp).
+  // The remaining fields were added in release 1.2 (cluster/copies.hpp).
   std::uint64_t run_id = 0;           // random id of the sender's process
   std::uint64_t relocated_at_ms = 0;  // see NodeIdentity
+  std::uint64_t log_length = 0;  // the sum of all groups' last indexes when the process started
+  bool is_outdated = false;      // a peer has refused it with HelloReply::is_dialer_outdated
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);
@@ -568,6 +570,8 @@ struct HelloReply {
   Hello receiver_hello;            // the handshake of the answering node
   bool is_dialer_removed = false;  // refused because the dialing node was removed from the cluster
   bool is_dialer_copy = false;  // since 1.2: refused because it runs on a copy of a member's data
+  // Since 1.2: refused because it has old data, and does not answer at the member's name.
+  bool is_dialer_outdated = false;
 
   friend bool operator==(const HelloReply&, const HelloReply&) = default;
 };
@@ -893,6 +897,8 @@ struct CallRequest {
   std::string cluster_id;  // the id of the caller's cluster; empty: not known yet
   std::optional<JoinRequest> join;
   std::optional<AdminRequest> admin;
+  // Not sent. If DNS knows the name, the caller tries no other IP address (peer/address_book.hpp).
+  bool is_by_name_only = false;
 
   friend bool operator==(const CallRequest&, const CallRequest&) = default;
 };

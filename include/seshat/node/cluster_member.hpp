@@ -218,6 +218,7 @@ class ClusterMember final : public Group,
     std::uint64_t membership_version = 0;
     bool knows_cluster_id = false;
     bool knows_shard_map = false;
+    bool is_outdated = false;
     friend bool operator==(const HelloInputs&, const HelloInputs&) = default;
   };
 
@@ -257,7 +258,20 @@ class ClusterMember final : public Group,
   // Returns this node's handshake message for its peers.
   [[nodiscard]] Hello make_local_hello() const {
     const LogAndVoteSummary summary = log_and_vote_summary();
-    return membership_.make_hello(summary.are_all_logs_empty, summary.has_voted_for_other_node);
+    Hello hello =
+        membership_.make_hello(summary.are_all_logs_empty, summary.has_voted_for_other_node);
+    hello.log_length = log_length_at_start_.value_or(0);
+    hello.is_outdated = is_outdated();
+    return hello;
+  }
+  [[nodiscard]] std::uint64_t log_length() const {
+    std::uint64_t length = 0;
+    for (const auto& [group, replica] : replicas_)
+      length += replica->raft().log().last_index().value;
+    return length;
+  }
+  [[nodiscard]] bool is_outdated() const {
+    return log_length_when_outdated_ && log_length() == log_length_when_outdated_;
   }
   // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
@@ -377,7 +391,9 @@ class ClusterMember final : public Group,
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_peer_cleanup_at_ms_ = 0;
   std::optional<HelloInputs> last_hello_inputs_;
-  bool has_contacted_majority_ = false;  // a majority was reachable at least once
+  std::optional<std::uint64_t> log_length_at_start_;       // nullopt until all groups are open
+  std::optional<std::uint64_t> log_length_when_outdated_;  // at the last refusal for old data
+  bool has_contacted_majority_ = false;                    // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
   bool was_removed_ = false;
@@ -524,6 +540,8 @@ inline Result<void> ClusterMember::require_peer_port_if_clustered() const {
 }
 
 inline void ClusterMember::join_cluster() {
+  log_length_at_start_ = log_length();
+  refresh_hello_and_voting();
   if (network_ == nullptr) return;
   if (membership_.record()) return check_join_addr();
   const NodeOrigin& origin = environment_.storage.identity().origin;
@@ -649,10 +667,10 @@ inline void ClusterMember::refresh_hello_and_voting() {
     replica->set_may_vote(may_vote_in_group && !may_have_been_removed &&
                           !placement_.is_self_removed_from(group));
   }
-  if (network_ == nullptr) return;
+  if (network_ == nullptr || !log_length_at_start_) return;
   const HelloInputs hello_inputs{
       log_and_vote_summary(), membership_.record() ? membership_.record()->membership_version : 0,
-      !membership_.cluster_id().empty(), routing_.has_shard_map()};
+      !membership_.cluster_id().empty(), routing_.has_shard_map(), is_outdated()};
   if (hello_inputs == last_hello_inputs_) return;
   last_hello_inputs_ = hello_inputs;
   network_->set_cluster_version(membership_.cluster_version());

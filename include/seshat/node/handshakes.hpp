@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/handshakes.hpp - answers the handshakes of peers, and handles their answers.
 //
-//   Hello ──> a second process of a connected member? ──> Membership ──> HelloReply
+//   Hello ──> a second process, or one with old data? ──> Membership ──> HelloReply
 //                 └── ask who answers at the member's name (cluster/copies.hpp)
 //
 // Threads: the event loop only.
@@ -39,9 +39,13 @@ class Handshakes {
   // handshake that waits.
   static constexpr std::uint64_t kCopyCheckTimeoutMs = 3'000;
 
+  // Returns whether the sender of `hello` is known to have old data.
+  [[nodiscard]] bool is_outdated(const Hello& hello, const std::optional<Hello>& known) const;
   void answer(const Hello& hello, const SendReply& send_reply);
+  void refuse_outdated(const Hello& hello, const SendReply& send_reply);
   void refuse_copy(const Hello& hello, bool is_certain, const SendReply& send_reply);
   void stop_as_copy(const std::string& reason);
+  void reconnect_as_outdated();
   void log_refused_peer(const Hello& hello, const std::string& reason);
 
   ClusterMember& member_;
@@ -52,23 +56,48 @@ class Handshakes {
 
 // A new process of a connected member is either a copy, or a restart that the old connection has
 // not noticed yet. It is a copy if another process answers a request that is sent now.
+// A process with old data must answer that request itself, which shows that the name leads to it.
 inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply) {
   const std::optional<Hello> known = membership_.peer_hello(hello.node_id);
-  if (!known || !are_different_runs(*known, hello) || !member_.is_connected(hello.node_id))
-    return answer(hello, send_reply);
-  const auto on_reply = [this, hello, send_reply](const Result<CallReply>& reply) {
+  const bool must_answer = is_outdated(hello, known);
+  const bool is_second =
+      known && are_different_runs(*known, hello) && member_.is_connected(hello.node_id);
+  if (!must_answer && !is_second) return answer(hello, send_reply);
+  const auto on_reply = [this, hello, send_reply, must_answer](const Result<CallReply>& reply) {
     const bool is_copy = reply && reply->hello && are_different_runs(*reply->hello, hello);
     // Release 1.1 does not say who answers. Such an answer is not from a process with a run id.
     const bool may_be_copy =
         reply && !reply->hello && reply->status == CallStatus::kRefused && hello.run_id != 0;
-    environment_.post([this, hello, send_reply, is_copy, may_be_copy] {
+    const bool lacks_name =
+        must_answer && !(reply && reply->hello && reply->hello->run_id == hello.run_id);
+    environment_.post([this, hello, send_reply, is_copy, may_be_copy, lacks_name] {
       if (is_copy || may_be_copy) return refuse_copy(hello, is_copy, send_reply);
+      if (lacks_name) return refuse_outdated(hello, send_reply);
       answer(hello, send_reply);
     });
   };
-  member_.network()->send_rpc(member_.dial_addr(hello.node_id),
-                              {member_.id(), membership_.cluster_id(), {}, {}}, kCopyCheckTimeoutMs,
-                              on_reply);
+  member_.network()->send_rpc(
+      member_.dial_addr(hello.node_id),
+      {member_.id(), membership_.cluster_id(), {}, {}, must_answer && !is_second},
+      kCopyCheckTimeoutMs, on_reply);
+}
+
+inline bool Handshakes::is_outdated(const Hello& hello, const std::optional<Hello>& known) const {
+  if (membership_.why_peer_is_refused(hello)) return false;
+  if (hello.is_outdated) return true;
+  const auto* report = member_.peer_statuses_.last_status_report(hello.node_id);
+  return known && are_different_runs(*known, hello) &&
+         hello.relocated_at_ms == known->relocated_at_ms && report != nullptr &&
+         has_older_data(hello, report->status);
+}
+
+inline void Handshakes::refuse_outdated(const Hello& hello, const SendReply& send_reply) {
+  const std::string reason = "this process has an old copy of the data of node " +
+                             std::to_string(hello.node_id.value) + ", and does not answer at " +
+                             membership_.peer_addr(hello.node_id) + ". " + std::string(kCopyAdvice);
+  log_refused_peer(hello, reason);
+  send_reply(
+      {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_outdated = true});
 }
 
 inline void Handshakes::refuse_copy(const Hello& hello, bool is_certain,
@@ -129,6 +158,7 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
   if (refusal_reply.is_dialer_copy &&
       refusal_reply.receiver_hello.cluster_id == membership_.cluster_id())
     return stop_as_copy(refusal_reply.reason);
+  if (refusal_reply.is_dialer_outdated) reconnect_as_outdated();
   if (refusal_reply.receiver_hello.node_id == peer)
     membership_.on_refused_by_peer(refusal_reply.receiver_hello);
   if (refusal_reply.is_dialer_removed && !std::exchange(member_.was_removed_, true)) {
@@ -144,6 +174,17 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
     return logger_.debug("a peer does not know yet that this node has joined", {{"peer", peer}});
   if (member_.peer_statuses_.record_refusal_reason_if_new(peer, refusal_reply.reason))
     logger_.error("a peer refuses this node", {{"peer", peer}, {"reason", refusal_reply.reason}});
+}
+
+// A peer that has restarted does not know how far the member's log went, and may have accepted this
+// process. So this process repeats all its handshakes, and says itself that its data is old.
+inline void Handshakes::reconnect_as_outdated() {
+  if (std::exchange(member_.log_length_when_outdated_, member_.log_length()) ==
+      member_.log_length())
+    return;
+  member_.refresh_hello_and_voting();
+  for (const auto& [peer, addr] : member_.peer_dial_addrs())
+    member_.network()->disconnect(peer, "this node has started with old data");
 }
 
 // Marks the directory first. Otherwise it could take the member's place when that restarts.

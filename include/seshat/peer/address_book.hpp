@@ -98,6 +98,12 @@ class AddressBook : public std::enable_shared_from_this<AddressBook> {
       std::rotate(entry.candidate_ips.begin(), entry.candidate_ips.begin() + 1,
                   entry.candidate_ips.end());
   }
+  // Like candidate_ips(), but returns only the addresses from DNS if there are any.
+  [[nodiscard]] IpAddresses ips_by_name(const std::string& addr) {
+    const IpAddresses candidates = candidate_ips(addr);
+    const std::lock_guard lock(mutex_);
+    return entries_[addr].resolved_ips.empty() ? candidates : entries_[addr].resolved_ips;
+  }
   // Returns whether the host in `addr` is `ip`, or resolves to `ip` by DNS.
   [[nodiscard]] bool resolves_to(const std::string& addr, const std::string& ip) {
     const std::lock_guard lock(mutex_);

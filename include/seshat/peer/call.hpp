@@ -55,8 +55,10 @@ class OutgoingCall final : public ClientUnaryReactor, public OutgoingRpc {
 
   void start(const CallRequest& request) {
     request_buffer_ = to_grpc_buffer(encode_message(request));
+    const IpAddresses ips = request.is_by_name_only ? core_->address_book->ips_by_name(addr_)
+                                                    : core_->address_book->candidate_ips(addr_);
     const auto channel =
-        open_peer_channel(*core_, addr_, core_->address_book->candidate_ips(addr_), context_,
+        open_peer_channel(*core_, addr_, ips, context_,
                           make_channel_arguments(kMaxCallMessageBytes, kMaxCallMessageBytes));
     context_.set_deadline(std::chrono::system_clock::now() +
                           std::chrono::milliseconds(timeout_ms_));
