@@ -266,7 +266,13 @@ class Node final : public LocalNode, private LeadershipObserver {
       {[this](NodeId peer) {
          return cluster_member_.peer_statuses().recent_status_of(peer, clock_.now_ms());
        },
-       [this](NodeId peer) { return network_ ? network_->delivered_bytes(peer) : 0; }}};
+       [this](NodeId peer) { return network_ ? network_->delivered_bytes(peer) : 0; },
+       [this](NodeId peer) {
+         const auto* report = cluster_member_.peer_statuses().last_status_report(peer);
+         return report != nullptr &&
+                std::ranges::count(report->status.stalled_peers, cluster_member_.id()) != 0 &&
+                cluster_member_.is_connected(peer);
+       }}};
   // Detects whether this node's data differs from that of other replicas.
   DivergenceDetector divergence_detector_{logger_};
   HistoryGuard history_guard_{groups_.replicas(), cluster_member_.membership(),
@@ -509,10 +515,14 @@ inline void Node::tick_replica(Replica& replica) {
         "network and its MTU",
         {{"group", id}});
     replica.step_down();
-  } else if (raft.disk_is_slow() && !replica.is_transferring_leadership()) {
+  } else if ((raft.disk_is_slow() || leader_progress_.is_unreachable_for_data(raft)) &&
+             !replica.is_transferring_leadership()) {
     const NodeId successor = leader_progress_.healthy_successor(replica);
     if (successor == NodeId{}) return;
-    logger_.warn("hands over its leadership, because its disk is much slower than the others",
+    logger_.warn(raft.disk_is_slow()
+                     ? "hands over its leadership, because its disk is much slower than the others"
+                     : "hands over its leadership, because the data of the others does not reach "
+                       "it: check the network and its MTU",
                  {{"group", id}, {"to", successor}});
     replica.request_leadership_transfer(successor);
   } else {
@@ -593,6 +603,8 @@ inline void Node::send_status() {
   status.move = move_runner_.outgoing_move_report();
   status.disk_bytes_for_moves = move_runner_.local_usable_disk_bytes();
   status.disk_has_stalled = now_ms < leadership_cooldown_end_ms_;
+  status.stalled_peers = network_->stalled_peers(
+      std::max(LeaderProgress::kTimeoutMs, config_.raft.election_timeout_max_ms));
   shard_change_notifier_.add_wanted_reports_to(status);
   history_guard_.fill_status(status);
   disk_guard_.fill_status(status);

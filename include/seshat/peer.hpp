@@ -152,6 +152,14 @@ class GrpcNetwork final : public Network {
                                                   SnapshotTransferOptions options,
                                                   std::function<void(Result<Index>)> done) override;
   [[nodiscard]] bool is_connected(NodeId peer) const override;
+  [[nodiscard]] std::vector<NodeId> stalled_peers(std::uint64_t timeout_ms) const override {
+    std::vector<NodeId> stalled;
+    for (const auto& [id, peer] : *peers_) {
+      const std::lock_guard lock(peer->mutex);
+      if (peer->link.time_without_ack_ms(core_->now_ms()) >= timeout_ms) stalled.push_back(id);
+    }
+    return stalled;
+  }
   [[nodiscard]] std::uint64_t delivered_bytes(NodeId peer) const override {
     const auto found = peers_->find(peer);
     if (found == peers_->end()) return 0;

@@ -27,6 +27,20 @@ def test_a_leader_whose_large_packets_are_lost_gives_way(network):
     write_bulk(follower, 10, 4000)
 
 
+def test_a_leader_that_gets_no_large_packets_hands_over(network):
+    leader, *followers = leader_first(await_ready(start_three(network)))
+    connections = [follower.client().connection_pool.get_connection("") for follower in followers]
+    for follower in followers:
+        follower.client().set("small", 1)
+    ip(f"link set host{leader.host.number} gso_max_segs 1")
+    ip("link set eth0 mtu 1400", inside=[leader.host.enter])
+    for connection in connections:
+        connection.send_command("SET", "large", os.urandom(50_000))
+    assert leader.logs("the data of the others does not reach it")
+    assert eventually(lambda: followers[0].of_groups("leader")[1] not in (0, leader.id))
+    write_bulk(followers[0], 10, 50_000)
+
+
 def test_a_large_entry_on_slow_links_costs_no_leader(network):
     nodes = leader_first(await_ready(start_three(network)))
     terms = nodes[0].of_groups("term")

@@ -91,6 +91,14 @@ class SimulatedNetwork final : public Network {
     const auto peer = peers_.find(id);
     return peer != peers_.end() && peer->second.link ? peer->second.link->delivered_bytes() : 0;
   }
+  [[nodiscard]] std::vector<NodeId> stalled_peers(std::uint64_t timeout_ms) const override {
+    std::vector<NodeId> stalled;
+    for (const auto& [id, peer] : peers_) {
+      if (peer.link && peer.link->time_without_ack_ms(now_ms()) >= timeout_ms)
+        stalled.push_back(id);
+    }
+    return stalled;
+  }
   void send_rpc(const std::string& addr, const CallRequest& request, std::uint64_t timeout_ms,
                 std::function<void(Result<CallReply>)> done) override;
   std::shared_ptr<SnapshotTransfer> send_snapshot(const std::string& addr,

@@ -36,6 +36,7 @@ class LeaderProgress {
   struct Dependencies {
     std::function<std::optional<NodeStatus>(NodeId)> status_of;  // nullopt: no recent status
     std::function<std::uint64_t(NodeId)> delivered_bytes;        // see Network::delivered_bytes()
+    std::function<bool(NodeId)> reports_stalled_stream;          // from that node to this one
   };
 
   // How long a leader waits for its entries to arrive. A longer election timeout raises it.
@@ -46,6 +47,14 @@ class LeaderProgress {
   // Returns whether this node leads `group` and can't commit, while another leader probably could.
   // Call it on every tick.
   [[nodiscard]] bool is_stuck(GroupId group, const raft::Raft& raft, std::uint64_t now_ms);
+
+  // Returns whether this node leads, and the data of a majority does not reach it. It may still
+  // commit, because acknowledgements are small. But forwarded writes are lost.
+  [[nodiscard]] bool is_unreachable_for_data(const raft::Raft& raft) const {
+    return raft.is_leader() && raft.configuration().is_quorum([&](NodeId voter) {
+      return voter != raft.id() && dependencies_.reports_stalled_stream(voter);
+    });
+  }
 
   // Returns the best voter to take over from this leader, or 0 if none is healthy. A node that has
   // recently given up a leadership is never chosen. Otherwise the leadership would keep moving if

@@ -84,6 +84,8 @@ class Network : public Transport, public SnapshotTransport {
   // Returns a count that rises while entries or other bulk data reach `peer`, even in the middle of
   // a large entry. It falls to 0 when the stream ends or is idle.
   [[nodiscard]] virtual std::uint64_t delivered_bytes(NodeId peer) const = 0;
+  // Returns the connected peers that have acknowledged none of this node's data for `timeout_ms`.
+  [[nodiscard]] virtual std::vector<NodeId> stalled_peers(std::uint64_t timeout_ms) const = 0;
 
   // Sends a request to the node at `addr` over a separate connection. That node need not be a peer.
   // `done` is called exactly once, with the reply or an error. A request that is still unanswered
