@@ -137,3 +137,20 @@ def test_an_empty_node_gets_its_own_shards_back(start, room_mb):
     lost.start()
     assert eventually(lambda: is_ready(lost) and shards(lost, "replicas") == before, 45, 0.05)
     assert [*map(snapshot_count, others)] == received
+
+
+@pytest.mark.long
+def test_a_leaving_node_keeps_a_replica_that_fits_nowhere_through_a_restart(start):
+    *others, leaving = nodes = start(6, "--shards=2")
+    assert eventually(lambda: sorted(sum(shards(others[0], "replicas"), [])) == [1, 2, 3, 4, 5, 6], 60, 0.05)
+    before = shards(others[0], "replicas")
+    write(nodes, 4)
+    for node in nodes:
+        leave_free(node, 20)
+    assert others[0].seshat("leave", 6, "--timeout", 2).returncode != 0
+    leaving.stop()
+    assert eventually(lambda: all("still trying" in node.log.read_text().rpartition("peer is down")[2] for node in others), 15, 0.1)
+    leaving.start()
+    assert eventually(lambda: is_ready(leaving), 30, 0.05) and shards(others[0], "replicas") == before
+    leaving.stop()
+    others[0].seshat("leave", 6, "--timeout", 50).check_returncode()

@@ -174,15 +174,19 @@ inline std::string BootstrapDecider::end_join_round(std::uint64_t now_ms) {
   for (const GroupId shard : placement.shards_on_node(node)) {
     const NodeId leader = placement.leader(shard);
     const GroupInfo& shard_info = *placement.shard_map_entry(shard);
+    const auto can_commit = [&](NodeId member) {
+      return is_running(member) && !placement.is_paused(shard, member);
+    };
     // Require both a leader and a running majority. Checking for a leader is not enough: after
     // losing its majority, a leader keeps its role for one more election timeout.
     const bool has_leader_and_majority =
         leader != NodeId{} && leader != node &&
-        2 * std::ranges::count_if(shard_info.replicas, is_running) >
+        2 * std::ranges::count_if(shard_info.replicas, can_commit) >
             std::ssize(shard_info.replicas);
     if (shard_info.owns_keys() && !has_leader_and_majority)
       return node_name + " has lost its disk, but shard " + std::to_string(shard.value) +
-             " has no majority without it: start the other nodes, or see docs/recovery.md";
+             " has no majority without it: start the other nodes and give them disk space, or see "
+             "docs/recovery.md";
   }
   return std::nullopt;
 }

@@ -240,6 +240,10 @@ class Placement {
   }
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
+  // Returns whether the shard's leader sends `node` no entries, because its disk is low.
+  [[nodiscard]] bool is_paused(GroupId shard, NodeId node) const {
+    return contains_node(shard_state(shard).paused_nodes, node);
+  }
   // Adds the shards and their leaders to `topology`.
   void add_shard_state_to(Topology& topology, bool forwards_all_slots) const;
 
@@ -254,6 +258,8 @@ class Placement {
   // The value used instead of kPartitionDetectionMs in a cluster with one shard. This delay is
   // longer because all keys of such a cluster stay available during a partial partition.
   static constexpr std::uint64_t kOneShardPartitionDetectionMs = 15'000;
+  // A leaving node may be down for this long, and still keeps the replicas that fit nowhere else.
+  static constexpr std::uint64_t kLeavingNodeLostAfterMs = 20'000;
   // A shard without keys is abandoned after it has had no leader for this long.
   static constexpr std::uint64_t kAbandonEmptyShardAfterMs = 10'000;
 
@@ -277,6 +283,7 @@ class Placement {
     // shard map that leader knows. It is 0 while the shard changes its members.
     Index leader_system_applied_index;
     ShardUsage usage;
+    std::vector<NodeId> paused_nodes;  // see node/disks/rules.hpp
     // Has an entry for each node that reports a replica.
     std::map<NodeId, ReplicaReport> replica_reports;
     bool wants_recovery = false;
@@ -330,6 +337,10 @@ class Placement {
   // Picks another voter that reports no broken links, or this node if there is none.
   [[nodiscard]] NodeId pick_fully_connected_voter(const Replica& replica) const;
   void detect_partial_partition();
+  [[nodiscard]] std::uint64_t unreachable_for_ms(NodeId node) const {
+    if (dependencies_.can_reach(node) || !reachable_at_ms_by_node_.contains(node)) return 0;
+    return dependencies_.clock.now_ms() - reachable_at_ms_by_node_.at(node);
+  }
   // Returns whether the shard has neither keys nor a leader. Rebalancing does not wait for such a
   // shard.
   [[nodiscard]] bool is_empty_and_leaderless(const ShardState& shard) const {
@@ -482,7 +493,8 @@ inline NeedsByShard Placement::shard_needs(const ShardMap& map) const {
   NeedsByShard needs;
   for (const GroupInfo& info : map.shards) {
     if (!is_partially_replicated(info.id) || !info.owns_keys() || info.replicas.empty()) continue;
-    needs[info.id] = {shard_state(info.id).usage.size_bytes,
+    const ShardState& shard = shard_state(info.id);
+    needs[info.id] = {shard.last_leader == NodeId{} ? kUnknownShardSize : shard.usage.size_bytes,
                       returning_nodes_.of_shard(info.id, *dependencies_.membership.record(), map,
                                                 dependencies_.clock.now_ms())};
   }
@@ -506,7 +518,9 @@ inline void Placement::place_replicas(ShardMap& map, const ReplicaHosts& hosts) 
   };
   const NeedsByShard needs = shard_needs(map);
   std::set<NodeId> lost_nodes(map.leaving_nodes.begin(), map.leaving_nodes.end());
-  std::erase_if(lost_nodes, [this](NodeId node) { return can_any_node_reach(node); });
+  std::erase_if(lost_nodes, [this](NodeId node) {
+    return can_any_node_reach(node) || unreachable_for_ms(node) < kLeavingNodeLostAfterMs;
+  });
   for (ShardMap* partial_map : {&map_of_nonempty_shards, &map_of_empty_shards}) {
     restore_replication_factor(*partial_map, hosts, needs, lost_nodes);
     copy_shards_into_map(*partial_map);
@@ -542,16 +556,14 @@ inline ReplicaHosts Placement::without_dead_hosts_if_safe(const ReplicaHosts& ho
   const auto can_take_replica = [](const auto& host) {
     return host.second.is_reachable && host.second.has_disk_space;
   };
-  if (reachable_at_ms_by_node_.empty() ||
+  if (dependencies_.replace_unreachable_after_ms == 0 ||
       !std::ranges::all_of(shard_states_, has_leader_or_is_empty) ||
       static_cast<std::size_t>(std::ranges::count_if(hosts, can_take_replica)) < min_host_count)
     return hosts;
   ReplicaHosts live_hosts = hosts;
-  for (const auto& [node, reachable_at_ms] : reachable_at_ms_by_node_) {
-    if (!dependencies_.can_reach(node) && dependencies_.clock.now_ms() - reachable_at_ms >=
-                                              dependencies_.replace_unreachable_after_ms)
-      live_hosts.erase(node);
-  }
+  std::erase_if(live_hosts, [this](const auto& host) {
+    return unreachable_for_ms(host.first) >= dependencies_.replace_unreachable_after_ms;
+  });
   return live_hosts;
 }
 
@@ -767,6 +779,7 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
     shard.last_leader_still_leads = true;
     shard.wants_recovery = false;
     shard.usage = group->usage.value_or(shard.usage);
+    shard.paused_nodes = group->paused_nodes;
     const raft::Position commit_position{group->term, group->commit_index};
     if (commit_position < shard.members_commit_position) continue;
     shard.leader_system_applied_index =
@@ -809,7 +822,7 @@ inline void Placement::detect_partial_partition() {
 }
 
 inline std::vector<GroupId> Placement::refresh_shard_states() {
-  if (dependencies_.replace_unreachable_after_ms != 0) {
+  if (!shard_states_.empty()) {
     for (const auto& [node, addr] : dependencies_.membership.member_addrs()) {
       if (dependencies_.can_reach(node) || !reachable_at_ms_by_node_.contains(node))
         reachable_at_ms_by_node_[node] = dependencies_.clock.now_ms();

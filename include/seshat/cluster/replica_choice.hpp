@@ -37,6 +37,9 @@ struct ReplicaHost {
 };
 using ReplicaHosts = std::map<NodeId, ReplicaHost>;
 
+// The size of a shard until a leader reports it. It fits on no disk whose size is known.
+inline constexpr std::uint64_t kUnknownShardSize = std::uint64_t{1} << 50;
+
 // What the placement of a shard must take into account.
 struct ShardNeeds {
   std::uint64_t size_bytes = 0;
