@@ -155,6 +155,7 @@ def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted
         with pytest.raises(redis.ResponseError, match="two histories"):
             node.client().get("kept")
         assert eventually(lambda node=node: not node.is_ready())
+    assert eventually(lambda: "two-histories" in witness.seshat("status").stdout)
     for node in witness, *others:
         assert node.server.stop(signal.SIGTERM) == 0
         assert sum("two histories" in line and "group=1" in line for line in node.server.log.read_text().splitlines()) == 1

@@ -109,7 +109,8 @@ inline bool is_shard_row(const resp::Value& row) { return field_as_text(row, "ki
   for (const resp::Value& row : status_reply.elements) {
     NodeTotals& totals = totals_by_node[detail::field_as_number(row, "node").value_or(0)];
     totals.address = detail::field_as_text(row, "address");
-    if (totals.state != "restoring") totals.state = detail::field_as_text(row, "state");
+    if (totals.state != "restoring" && totals.state != "two-histories")
+      totals.state = detail::field_as_text(row, "state");
     if (!detail::is_shard_row(row)) continue;
     ++totals.shard_count;
     const bool is_leader = detail::field_as_text(row, "role") == "leader";

@@ -156,6 +156,7 @@ inline StatusRow make_status_row(const MemberStatus& member, GroupId group, Inde
       commit_index > found->applied_index ? commit_index.value - found->applied_index.value : 0;
   row.role = displayed_role_name(member, *found);
   if (member.is_connected && found->is_restoring_snapshot) row.state = "restoring";
+  if (member.is_connected && found->conflicting_incarnation != 0) row.state = "two-histories";
   return row;
 }
 
