@@ -97,7 +97,7 @@ class Context {
   // Returns a warning if certificate_expires_at_secs() was within kExpiryWarningDays at load().
   [[nodiscard]] std::optional<PemFileProblem> expiry_warning() const { return expiry_warning_; }
   // Returns the time at which handshakes begin to fail, in seconds since 1970, or 0 without a
-  // certificate. That is when our certificate or one of its issuers expires, or the last of the
+  // certificate. That is when our certificate or one of its issuers expires, or one of the
   // authorities that verify the other side.
   [[nodiscard]] std::int64_t certificate_expires_at_secs() const {
     return certificate_expires_at_secs_;
@@ -270,6 +270,19 @@ inline LoadedCertificate first_to_expire(LoadedCertificate certificate,
   return std::min(certificate, std::ranges::max(signers, expires_earlier), expires_earlier);
 }
 
+// Returns whether the other side may still depend on `authority`: it has not expired, and it was not
+// renewed, which keeps its key.
+inline bool may_be_in_use(const LoadedCertificate& authority,
+                          const std::vector<LoadedCertificate>& authorities) {
+  const auto is_renewal = [&](const LoadedCertificate& other) {
+    return expires_earlier(authority, other) &&
+           ASN1_STRING_cmp(X509_get0_pubkey_bitstr(authority.x509),
+                           X509_get0_pubkey_bitstr(other.x509)) == 0;
+  };
+  return X509_cmp_current_time(X509_get0_notAfter(authority.x509)) > 0 &&
+         std::ranges::none_of(authorities, is_renewal);
+}
+
 // Gives OpenSSL an empty passphrase, so that an encrypted key is refused without a prompt.
 inline int empty_passphrase_callback(char*, int, int, void*) { return 0; }
 
@@ -321,6 +334,10 @@ inline void Context::find_expiry(const PemFiles& files, PeerVerification peer_ve
   auto first = detail::first_to_expire({own_certificate, &files.certificate}, issuers);
   if (peer_verification != PeerVerification::kNone && !authorities.empty()) {
     for (auto& authority : authorities) authority = detail::first_to_expire(authority, issuers);
+    for (const detail::LoadedCertificate& authority : authorities) {
+      if (detail::may_be_in_use(authority, authorities))
+        first = std::min(first, authority, detail::expires_earlier);
+    }
     first = std::min(first, std::ranges::max(authorities, detail::expires_earlier),
                      detail::expires_earlier);
   }

@@ -119,8 +119,8 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} for {{ $labels.use }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            It is the node's own certificate, or that of an authority in its chain; `seshat --check-config` names the file.
-            Replace the files. The node uses them within seconds, and its log says if they are invalid.
+            It is the node's own certificate, or an authority in its chain or its CA file; `seshat --check-config` names the file.
+            Replace it, or remove an unused authority. The node uses the files within seconds, and its log says if they are invalid.
 
   # Without sql.enabled, these metrics have no series, so these alerts never fire.
   - name: seshat-sql

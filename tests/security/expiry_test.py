@@ -34,10 +34,10 @@ def test_the_first_expiry_in_the_chain_counts(folder, use, days):
     assert days_left(folder, issue(folder, "node", "intermediate", days[2]) + intermediate, root, use) == 3
 
 
-@pytest.mark.parametrize("old", ["root", "other"], ids=["renewed", "replaced"])
-def test_an_authority_that_is_no_longer_needed_does_not_count(folder, old):
+@pytest.mark.parametrize(("old", "days"), [("root", 90), ("other", 3)], ids=["renewed", "another"])
+def test_each_authority_counts_unless_it_was_renewed(folder, old, days):
     authorities = issue(folder, old, days=3) + issue(folder, "root", days=90)
-    assert days_left(folder, issue(folder, "node", "root"), authorities) == 90
+    assert days_left(folder, issue(folder, "node", "root"), authorities) == days
 
 
 @pytest.mark.parametrize(("verifies", "days"), [("yes", 3), ("no", 365)])
