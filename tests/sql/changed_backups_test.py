@@ -9,6 +9,7 @@ import pytest
 from backups import done, refused, seshat
 
 from .basics_test import contains, same
+from .cluster import require
 from .restores_test import await_archive, restored, with_archive
 
 
@@ -78,8 +79,23 @@ def test_a_backup_is_only_data(start_cluster, folder):
 
 
 @pytest.mark.waits
+def test_a_forged_catalog(start_cluster, folder):
+    """a function in the backup's system catalog neither starts a program nor writes a file during verify"""
+    cluster = start_cluster(1)
+    node = cluster.primary()
+    folder.chmod(0o777)
+    node.superuser("ALTER FUNCTION pg_catalog.textsend RENAME TO real_textsend", "postgres")
+    for name, target, error in [("program", f"PROGRAM 'touch {folder}/ran'", "could not execute"), ("file", f"'{folder}/file'", "Permission denied")]:
+        node.superuser(f"""CREATE OR REPLACE FUNCTION pg_catalog.textsend(text) RETURNS bytea LANGUAGE plpgsql AS $$ BEGIN
+            IF current_setting('exit_on_error') = 'on' THEN COPY (SELECT) TO {target}; END IF; RETURN real_textsend($1); END $$""", "postgres")  # fmt: skip
+        done(node.seshat("backup", cluster.directory / name))
+        contains(refused(seshat("backup", "verify", cluster.directory / name)), error)
+    assert not list(folder.iterdir())
+
+
+@pytest.mark.waits
 def test_links_and_pipes_in_an_archive(start_cluster, folder):
-    """a pipe blocks no reader, and rotation deletes nothing behind a link"""
+    """a pipe blocks no reader, and nothing is deleted or written behind a link"""
     cluster = start_cluster(1, starts=False)
     archive, node = with_archive(cluster), cluster.nodes[0]
     await_archive(node, archive)
@@ -92,4 +108,8 @@ def test_links_and_pipes_in_an_archive(start_cluster, folder):
     (history / "node-3").symlink_to(folder)
     rotation = node.seshat("backup", "--every", "1h", "--keep", 1, "--once", cluster.directory / "backups", "--archive", archive)
     contains(rotation.stdout + rotation.stderr, "node-3 is a link")
-    assert foreign_wal.exists()
+    (history / "node-1").rename(history / "node-4")
+    (history / "node-3").rename(history / "node-1")
+    node.sql("INSERT INTO t VALUES (2)")
+    require(lambda: "node-1 can't be opened" in node.log.read_text(), "the node refuses the link")
+    assert list(folder.iterdir()) == [foreign_wal]

@@ -169,6 +169,8 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   }
   if (options.sql_restore_until_us && !sql_restorer)
     return Error{"--until needs a backup with an SQL database"};
+  if (sql_restorer && options.should_verify && !postgres::Sandbox::is_available())
+    err << "seshat: Landlock is not available, so PostgreSQL may write outside of its directory\n";
   if (sql_restorer) {
     const Result<std::uint64_t> restored_until_us = sql_restorer->replay_wal_and_finish(
         info.taken_at_ms, options.sql_restore_until_us, options.is_forced);

@@ -79,12 +79,12 @@ class WalArchiver {
 
  private:
   // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
-  // because its file system may have been remounted.
+  // because its file system may have been remounted. Follows no link inside the archive.
   [[nodiscard]] Result<void> write_and_sync_wal(const sql::RaftGroupView& view) {
     Result<Directory> folder = Directory::open(archive_dir_);
     for (const std::string& name :
          {view.database_history_id(), "node-" + std::to_string(view.self.value)}) {
-      if (folder) folder = Directory::open(folder->absolute_path(name));
+      if (folder) folder = Directory::open(folder->absolute_path(name), {}, O_NOFOLLOW);
     }
     if (!folder) return folder.error();
     // A new folder has no file "next-piece", so `next_piece` is 0 there.

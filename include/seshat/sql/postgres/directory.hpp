@@ -63,9 +63,10 @@ class ScopedFilesystemUser {
 // Gives access to the files of a directory that may belong to another OS user.
 class Directory {
  public:
-  // Opens or creates the directory, and makes `account` its owner.
+  // Opens or creates the directory, and makes `account` its owner. `open_flags` are for open(2).
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
-                                              std::optional<OsAccount> account = {}) {
+                                              std::optional<OsAccount> account = {},
+                                              int open_flags = 0) {
     Directory directory;
     directory.owner_account_ = account;
     std::error_code ignored;
@@ -73,8 +74,8 @@ class Directory {
     const bool is_new = ::mkdir(directory.absolute_path_.c_str(), 0700) == 0;
     if (!is_new && errno != EEXIST)
       return error_from_errno(directory.absolute_path_ + " can't be created");
-    directory.handle_ =
-        FileHandle(::open(directory.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    directory.handle_ = FileHandle(
+        ::open(directory.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC | open_flags));
     if (directory.fd() < 0) return error_from_errno(directory.absolute_path_ + " can't be opened");
     if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
       return synced.error();

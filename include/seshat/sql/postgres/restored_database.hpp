@@ -80,7 +80,7 @@ class DatabaseRestorer {
   // Checks that each restored database can be opened. With `force`,
   // an unusable database is not an error.
   [[nodiscard]] Result<void> verify_databases(bool force);
-  // Runs `query` in `database` with PostgreSQL in single-user mode.
+  // Runs `query` in `database` with PostgreSQL in single-user mode, in a sandbox.
   // Passes each line of output to `on_output_line`.
   [[nodiscard]] Result<void> run_single_user_sql(
       const std::string& database, const std::string& query,
@@ -89,12 +89,15 @@ class DatabaseRestorer {
             home_.write_file_atomically("script", query + "\n", PostgresHome::Sync::kNo);
         !written)
       return written;
+    const bool needs_restore_command = target_commit_.committed_at_us != 0;
+    Sandbox sandbox(home_, needs_restore_command);
     return run_program(home_,
                        {{bin_dir_ + "/postgres", "--single", "-D",
                          home_.path_for_subprocess("data"), "--", database},
                         "script",
                         -1,
-                        on_output_line},
+                        on_output_line,
+                        &sandbox},
                        false);
   }
 
@@ -132,7 +135,7 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
   }
   if (result) result = replay_wal();
   if (result) result = verify_databases(force);
-  for (const char* name : {"script", "databases", "answers"}) home_.remove_all(name);
+  for (const char* name : {"script", "databases", "answers", "fetched"}) home_.remove_all(name);
   home_.remove_all("data/" + std::string(backup::kWalOriginFileName));
   if (result)
     result = run_program(
@@ -208,6 +211,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
       "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n"
+      "dynamic_shared_memory_type = mmap\n"  // the sandbox does not include /dev/shm
       "search_path = pg_catalog\n";  // our queries must not call functions of the backup's users
   Result<void> result;
   if (target_commit_.committed_at_us != 0) {
@@ -216,7 +220,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
         "recovery_target_action = promote\nrecovery_target_timeline = " + std::to_string(timeline) +
         "\nrecovery_target_lsn = " + quote_sql(format_lsn(target_commit_.start_lsn)) +
         "\nrestore_command = 'echo " + std::string(kWalRequestPrefix) +
-        "%f >&2; read has < ../answers && [ $has = yes ] && mv ../fetched %p'\n";
+        "%f >&2; read has < ../answers && [ $has = yes ] && cat ../fetched > %p'\n";
     result = home_.write_file_atomically("data/recovery.signal", {}, PostgresHome::Sync::kNo);
     if (result && timeline > 1)
       result = home_.write_file_atomically(std::string(kWalDirectory) + history_file_name(timeline),

@@ -44,6 +44,7 @@
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/log_line.hpp"
 #include "seshat/sql/postgres/pipe.hpp"
+#include "seshat/sql/postgres/sandbox.hpp"
 
 namespace seshat::postgres {
 
@@ -56,6 +57,7 @@ class Subprocess {
     int stdout_fd = -1;                  // file descriptor for stdout; -1: use `on_output_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_output_line = {};
+    Sandbox* sandbox = nullptr;  // confines the program; must outlive its start
   };
 
   Subprocess(const PostgresHome& home, Options options)
@@ -110,6 +112,7 @@ class Subprocess {
     std::optional<OsAccount> account;
     pid_t parent_pid;
     int max_open_files;
+    Sandbox* sandbox;
   };
 
   [[nodiscard]] std::string program_name() const {
@@ -225,7 +228,8 @@ class Subprocess {
                      {home_.fd(), PostgresHome::kInheritedDirectoryFd}}},
                    home_.owner_account(),
                    ::getpid(),
-                   static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
+                   static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20)),
+                   options_.sandbox};
     sigset_t all_signals{};
     sigfillset(&all_signals);
     ::pthread_sigmask(SIG_BLOCK, &all_signals, nullptr);
@@ -252,6 +256,7 @@ class Subprocess {
   [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child; the node stops the child explicitly
+    if (plan.sandbox != nullptr) plan.sandbox->enter();
     for (auto& [parent_fd, child_fd] : plan.fd_mappings)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
     for (int fd = 3; fd <= PostgresHome::kInheritedDirectoryFd; ++fd) ::close(fd);

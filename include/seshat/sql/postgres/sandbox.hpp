@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/sql/postgres/sandbox.hpp - confines a PostgreSQL process that opens a backup.
+//
+// PostgreSQL trusts its system catalogs, so a forged backup can make it run any code. In the
+// sandbox, that code can still read what PostgreSQL's user can read. But it can't
+//
+//   change files outside of one directory    landlock(7), since Linux 5.13
+//   open a socket, start or kill a process   seccomp(2), on x86-64 and ARM64
+//
+// A system that lacks one of the two runs the process without it.
+//
+// Threads: any. Only the child process calls enter().
+#ifndef SESHAT_SQL_POSTGRES_SANDBOX_HPP
+#define SESHAT_SQL_POSTGRES_SANDBOX_HPP
+
+#include <fcntl.h>
+#include <unistd.h>
+
+#include <cerrno>
+#include <cstddef>
+#include <cstdint>
+#include <fstream>
+#include <initializer_list>
+#include <string>
+#include <vector>
+
+#if __has_include(<linux/landlock.h>) && (defined(__x86_64__) || defined(__aarch64__))
+#include <linux/audit.h>
+#include <linux/filter.h>
+#include <linux/landlock.h>
+#include <linux/seccomp.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#define SESHAT_HAS_SANDBOX 1
+#endif
+
+#include "seshat/base/text.hpp"
+#include "seshat/sql/postgres/directory.hpp"
+
+namespace seshat::postgres {
+
+#ifdef SESHAT_HAS_SANDBOX
+
+// The limits for one child process.
+class Sandbox {
+ public:
+  // Lets the process write only to `directory`. With `may_start_processes`, its children inherit
+  // the limits.
+  Sandbox(const Directory& directory, bool may_start_processes) {
+    allow_writes_only_to(directory);
+    begin_filter();
+    // Landlock does not cover the modes of files, and truncate() only since Linux 6.2.
+    refuse({SYS_fchmod, SYS_fchmodat, kFchmodat2, SYS_setxattr, SYS_lsetxattr, SYS_fsetxattr,
+            kSetxattrat, SYS_truncate, SYS_io_uring_setup});
+    refuse({SYS_kill, SYS_tkill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo,
+            SYS_pidfd_send_signal});
+    // PostgreSQL looks its own user up, which needs a socket if that user comes from LDAP.
+    if (is_local_user(directory.owner_account() ? directory.owner_account()->uid : ::geteuid()))
+      refuse({SYS_socket});
+    if (!may_start_processes) refuse({SYS_clone, SYS_clone3});
+#ifdef __x86_64__
+    refuse({SYS_chmod});
+    if (!may_start_processes) refuse({SYS_fork, SYS_vfork});
+#endif
+    end_filter();
+  }
+
+  [[nodiscard]] static bool is_available() { return landlock_version() > 0; }
+
+  // Confines the calling process for good. It allocates nothing, so it is safe after vfork().
+  void enter() {
+    ::prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    ::syscall(SYS_landlock_restrict_self, ruleset_.fd(), 0);
+    const sock_fprog program{static_cast<std::uint16_t>(filter_.size()), filter_.data()};
+    ::prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program);
+  }
+
+ private:
+  // Older headers lack these system calls.
+  static constexpr int kFchmodat2 = 452;
+  static constexpr int kSetxattrat = 463;
+  static constexpr sock_filter kRefusal{BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ERRNO | EPERM};
+
+  [[nodiscard]] static long landlock_version() {
+    return ::syscall(SYS_landlock_create_ruleset, nullptr, 0, LANDLOCK_CREATE_RULESET_VERSION);
+  }
+  [[nodiscard]] static bool is_local_user(uid_t uid) {
+    std::ifstream users("/etc/passwd");
+    for (std::string line; std::getline(users, line);) {
+      const auto fields = split(line, ":");
+      if (fields.size() > 2 && fields[2] == std::to_string(uid)) return true;
+    }
+    return false;
+  }
+  void allow_writes_only_to(const Directory& directory) {
+    constexpr std::uint64_t kReads =
+        LANDLOCK_ACCESS_FS_EXECUTE | LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR;
+    constexpr std::uint64_t kTruncate = 1U << 14;  // since version 3 of Landlock
+    landlock_ruleset_attr rules{};
+    rules.handled_access_fs = ((2 * LANDLOCK_ACCESS_FS_MAKE_SYM - 1) & ~kReads) |
+                              (landlock_version() >= 3 ? kTruncate : 0);
+    ruleset_ = FileHandle(
+        static_cast<int>(::syscall(SYS_landlock_create_ruleset, &rules, sizeof rules, 0)));
+    // A link would redirect what the restore writes later, outside of the sandbox.
+    const landlock_path_beneath_attr exception{
+        rules.handled_access_fs & ~LANDLOCK_ACCESS_FS_MAKE_SYM, directory.fd()};
+    ::syscall(SYS_landlock_add_rule, ruleset_.fd(), LANDLOCK_RULE_PATH_BENEATH, &exception, 0);
+  }
+  // Refuses the system calls of other ABIs, which have other numbers, and loads the call's number.
+  void begin_filter() {
+#ifdef __x86_64__
+    constexpr std::uint32_t kArchitecture = AUDIT_ARCH_X86_64;
+#else
+    constexpr std::uint32_t kArchitecture = AUDIT_ARCH_AARCH64;
+#endif
+    constexpr std::uint32_t kFirstX32Call = 0x4000'0000;
+    filter_ = {{BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, arch)},
+               {BPF_JMP | BPF_JEQ | BPF_K, 1, 0, kArchitecture},
+               kRefusal,
+               {BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, nr)},
+               {BPF_JMP | BPF_JGE | BPF_K, 0, 1, kFirstX32Call},
+               kRefusal};
+  }
+  void refuse(std::initializer_list<std::uint32_t> calls) {
+    for (const std::uint32_t call : calls) {
+      filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 1, call});
+      filter_.push_back(kRefusal);
+    }
+  }
+  // Allows all other calls, except prlimit() for another process.
+  void end_filter() {
+    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 3, SYS_prlimit64});
+    filter_.push_back({BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, args)});
+    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 1, 0, 0});
+    filter_.push_back(kRefusal);
+    filter_.push_back({BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ALLOW});
+  }
+
+  FileHandle ruleset_;
+  std::vector<sock_filter> filter_;
+};
+
+#else
+
+struct Sandbox {
+  Sandbox(const Directory&, bool) {}
+  [[nodiscard]] static bool is_available() { return false; }
+  void enter() {}
+};
+
+#endif
+
+}  // namespace seshat::postgres
+
+#undef SESHAT_HAS_SANDBOX
+
+#endif  // SESHAT_SQL_POSTGRES_SANDBOX_HPP
