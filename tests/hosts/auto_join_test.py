@@ -22,6 +22,7 @@ def test_empty_nodes_found_replace_themselves_and_join(network):
 def test_empty_nodes_found_no_cluster_beside_one_that_they_cannot_reach(network):
     *emptied, survivor = nodes = await_ready(start_three(network, AUTO_JOIN))
     write_bulk(survivor, 100)
+    assert eventually(lambda: survivor.seshat("members").stdout.count(" active ") == 3)  # it knows the cluster's id
     network.set_links([survivor.host], hosts_of(emptied), loss_percent=100)
     for node in emptied:
         node.lose_disk()
@@ -38,7 +39,7 @@ def test_empty_nodes_found_no_cluster_beside_one_that_they_cannot_reach(network)
 @pytest.mark.long
 def test_a_copy_of_a_configuration_replaces_no_running_member(network):
     nodes = await_ready(start_three(network, AUTO_JOIN))
-    assert Node(network, 2, FOUNDERS, AUTO_JOIN).start().logs("node 2 is still running with its data")
+    assert Node(network, 2, FOUNDERS, AUTO_JOIN, name="copy.test").start().logs("node 2 is still running with its data")
     await_ready(nodes)
 
 

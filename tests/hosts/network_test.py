@@ -1,5 +1,6 @@
 """Slow links, name servers that fail, new addresses, and nodes that are far away or cut off."""
 
+import re
 import signal
 
 import pytest
@@ -109,6 +110,8 @@ def test_a_distant_node_does_not_keep_the_lead(network, flag):
     near = [Node(network, number, FOUNDERS, flag).start() for number in (1, 2)]
     far = Node(network, 3, FOUNDERS, flag, "--node.leader_priority=10").start()
     await_ready([*near, far])
+    if "sql" in flag:  # a node can't lead while it is being cloned
+        assert eventually(lambda: all(re.search("state=(replica|primary)", node.server.log.read_text()) for node in (*near, far)), 60, 0.1)
     network.set_links([far.host], hosts_of(near), round_trip_ms=80)
     far.client().set("key", 1)
     far.seshat("transfer-leader", 3).check_returncode()
