@@ -15,6 +15,7 @@
 #include <functional>
 #include <memory>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "sim/cluster.hpp"
@@ -32,14 +33,16 @@ class SmallDisks {
         loses_reports_(scenario.network.loss_permille + scenario.network.straggler_permille != 0) {}
 
   void run() {
-    await("there is no leader", [this] { return leader() != nullptr; });
+    await_stable_replicas();
     voters_ = leader()->configuration().voters;
     if (voters_.size() < 3) return;
     small_ = any_voter();
     // Deletes help only if a snapshot of the other keys fits.
     const std::uint64_t way_out =
         disk(small_).data_bytes(group_) > kReserve / 6 ? 0 : random_.below(3);
-    for (const NodeId node : voters_) leave_free(node, node == small_ ? kReserve * 5 / 4 : kAmple);
+    // Any node may get a replica during the trial, and a disk without a size reports no free space.
+    for (const auto& place : cluster_.places()) leave_free(place->machine.id, kAmple);
+    leave_free(small_, kReserve * 5 / 4);
     write_all(ClientAction::kSet);
     await("the small disk is not paused", [this] { return is_paused(); });
     if (way_out == 0) {
@@ -50,7 +53,7 @@ class SmallDisks {
     }
     await("the small disk does not return",
           [this] { return !is_paused() && has_caught_up(small_); });
-    for (const NodeId node : voters_) disk(node).capacity_bytes = 0;
+    for (const auto& place : cluster_.places()) place->machine.disk.capacity_bytes = 0;
   }
 
  private:
@@ -72,6 +75,19 @@ class SmallDisks {
            cluster_.process(node)->raft(group_).last_applied() == leader()->log().last_index();
   }
 
+  // The trial watches one set of voters, so the balancing of replicas must have ended.
+  void await_stable_replicas() {
+    std::uint64_t last_sum = 0;
+    std::uint64_t changed_at_us = world_.now_us();
+    await("the replicas keep moving", [&] {
+      if (leader() == nullptr) return false;
+      const std::uint64_t sum =
+          leader()->configuration_index().value +
+          cluster_.process(leader()->id())->raft(kSystemGroup).commit_index().value;
+      if (std::exchange(last_sum, sum) != sum) changed_at_us = world_.now_us();
+      return world_.now_us() >= changed_at_us + 4 * kSecond;
+    });
+  }
   void leave_free(NodeId node, std::uint64_t bytes) {
     disk(node).capacity_bytes = disk(node).used_bytes() + bytes;
   }
