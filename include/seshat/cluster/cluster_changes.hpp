@@ -290,14 +290,25 @@ class ClusterChangeCoordinator {
     next_leader_transfer_at_ms_ = now_ms + kLeaderTransferRetryIntervalMs;
     for (const auto& [id, replica] : cluster_wide_replicas_) {
       const raft::Raft& raft = replica->raft();
-      if (raft.is_leader() || membership_.member_state(raft.leader()) != MemberState::kLeaving)
-        continue;
-      const std::vector<NodeId>& voters = raft.configuration().voters;
-      const auto successor = std::find_if(voters.begin(), voters.end(), [&](NodeId voter) {
-        return membership_.member_state(voter) == MemberState::kActive;
+      const bool is_leaving = membership_.member_state(raft.leader()) == MemberState::kLeaving;
+      if (raft.is_leader() || !(is_leaving || blocks_own_removal(raft))) continue;
+      std::vector<NodeId> successors = raft.configuration().voters;
+      std::erase_if(successors, [&](NodeId voter) {
+        return voter == raft.leader() || membership_.member_state(voter) != MemberState::kActive;
       });
-      if (successor != voters.end()) send_leadership_transfer_request(raft.leader(), *successor);
+      if (successors.empty()) continue;
+      // Try them in turn, because some may lack entries that this leader can't send.
+      send_leadership_transfer_request(
+          raft.leader(), successors[now_ms / kLeaderTransferRetryIntervalMs % successors.size()]);
     }
+  }
+  // Returns whether the group's leader is due to leave, but its entries do not reach this node.
+  // would_any_voter_remain_without() needs them.
+  [[nodiscard]] bool blocks_own_removal(const raft::Raft& raft) const {
+    const auto request = requested_member_states_.find(raft.leader());
+    return request != requested_member_states_.end() &&
+           request->second.state == MemberState::kLeaving && is_drained(raft.leader()) &&
+           !raft.is_current();
   }
   // Returns whether the system group's Raft configuration is committed and agrees with the
   // membership record.
