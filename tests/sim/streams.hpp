@@ -346,7 +346,12 @@ inline void SimulatedNetwork::hear_answer(const Packet& packet, const HelloReply
   peer.dialing = 0;
   peer.heard_at_ms = now_ms();
   if (!reply.accepted) {
-    must(environment_.scenario.members_change() || reply.is_dialer_copy, "handshake", reply.reason);
+    // A node with an old disk is refused until its peer's request to its name gets through.
+    const bool may_be_outdated = environment_.scenario.plot == std::string_view("old-disk") ||
+                                 environment_.scenario.plot == std::string_view("clones");
+    must(environment_.scenario.members_change() || reply.is_dialer_copy ||
+             (reply.is_dialer_outdated && may_be_outdated),
+         "handshake", reply.reason);
     peer.dial_at_ms = now_ms() + kDialMaxMs;
     return events_.on_peer_refused(packet.from, reply);
   }
