@@ -270,9 +270,7 @@ class ClusterMember final : public Group,
       length += replica->raft().log().last_index().value;
     return length;
   }
-  [[nodiscard]] bool is_outdated() const {
-    return log_length_when_outdated_ && log_length() == log_length_when_outdated_;
-  }
+  [[nodiscard]] bool is_outdated() const { return !refused_as_outdated_by_.empty(); }
   // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
     std::vector<GroupInfo> groups = all_groups_of(shard_map);
@@ -391,9 +389,9 @@ class ClusterMember final : public Group,
   LostEntriesLogger lost_entries_logger_{logger_, environment_.config.node.data_dir};
   std::uint64_t next_peer_cleanup_at_ms_ = 0;
   std::optional<HelloInputs> last_hello_inputs_;
-  std::optional<std::uint64_t> log_length_at_start_;       // nullopt until all groups are open
-  std::optional<std::uint64_t> log_length_when_outdated_;  // at the last refusal for old data
-  bool has_contacted_majority_ = false;                    // a majority was reachable at least once
+  std::optional<std::uint64_t> log_length_at_start_;  // nullopt until all groups are open
+  std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
+  bool has_contacted_majority_ = false;      // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
   bool was_removed_ = false;

@@ -45,7 +45,7 @@ class Handshakes {
   void refuse_outdated(const Hello& hello, const SendReply& send_reply);
   void refuse_copy(const Hello& hello, bool is_certain, const SendReply& send_reply);
   void stop_as_copy(const std::string& reason);
-  void reconnect_as_outdated();
+  void reconnect_as_outdated(NodeId refusing_peer);
   void log_refused_peer(const Hello& hello, const std::string& reason);
 
   ClusterMember& member_;
@@ -64,7 +64,8 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
       known && are_different_runs(*known, hello) && member_.is_connected(hello.node_id);
   if (!must_answer && !is_second) return answer(hello, send_reply);
   const auto on_reply = [this, hello, send_reply, must_answer](const Result<CallReply>& reply) {
-    const bool is_copy = reply && reply->hello && are_different_runs(*reply->hello, hello);
+    const bool is_copy = reply && reply->hello && !reply->hello->is_outdated &&
+                         are_different_runs(*reply->hello, hello);
     // Release 1.1 does not say who answers. Such an answer is not from a process with a run id.
     const bool may_be_copy =
         reply && !reply->hello && reply->status == CallStatus::kRefused && hello.run_id != 0;
@@ -150,6 +151,8 @@ inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
   }
   membership_.on_peer_accepted(hello);
   membership_.on_accepted_by_peer(peer);
+  // That peer has now found this process at the member's name.
+  if (member_.refused_as_outdated_by_.contains(peer)) member_.refused_as_outdated_by_.clear();
   member_.peer_statuses_.on_handshake_accepted(peer);
   logger_.debug("peer is up", {{"peer", peer}});
 }
@@ -158,7 +161,7 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
   if (refusal_reply.is_dialer_copy &&
       refusal_reply.receiver_hello.cluster_id == membership_.cluster_id())
     return stop_as_copy(refusal_reply.reason);
-  if (refusal_reply.is_dialer_outdated) reconnect_as_outdated();
+  if (refusal_reply.is_dialer_outdated) reconnect_as_outdated(peer);
   if (refusal_reply.receiver_hello.node_id == peer)
     membership_.on_refused_by_peer(refusal_reply.receiver_hello);
   if (refusal_reply.is_dialer_removed && !std::exchange(member_.was_removed_, true)) {
@@ -178,10 +181,10 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
 
 // A peer that has restarted does not know how far the member's log went, and may have accepted this
 // process. So this process repeats all its handshakes, and says itself that its data is old.
-inline void Handshakes::reconnect_as_outdated() {
-  if (std::exchange(member_.log_length_when_outdated_, member_.log_length()) ==
-      member_.log_length())
-    return;
+inline void Handshakes::reconnect_as_outdated(NodeId refusing_peer) {
+  const bool was_outdated = member_.is_outdated();
+  member_.refused_as_outdated_by_.insert(refusing_peer);
+  if (was_outdated) return;
   member_.refresh_hello_and_voting();
   for (const auto& [peer, addr] : member_.peer_dial_addrs())
     member_.network()->disconnect(peer, "this node has started with old data");
