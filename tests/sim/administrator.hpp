@@ -305,6 +305,9 @@ inline void Administrator::lose_disk(NodeId node) {
 // All changes are complete on every node, and a majority of the voters remains.
 inline bool Administrator::may_wipe(NodeId node) {
   if (wiped_ || !done() || !cluster_.machine(node).was_started()) return false;
+  // An entry that is not applied yet may let a voter leave.
+  const raft::Raft& system = cluster_.leading(kSystemGroup)->raft(kSystemGroup);
+  if (system.last_applied() < system.log().last_index()) return false;
   for (const GroupId group : cluster_.groups()) {
     const Index since = checks_.members_since(group);
     for (const auto& place : cluster_.places()) {
