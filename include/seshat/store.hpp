@@ -892,7 +892,8 @@ inline std::uint64_t Store::sync_wal_and_report_durable(const WorkBatch& work) {
   for (const Group& group : groups_)
     flushed_index_by_group[group.id.value] = group.flushed_applied_index;
   if (!sync_wal_locked()) return 0;
-  if (!work.log_writes.empty() || !work.log_compactions.empty()) oldest_unsynced_write_at_ms_ = 0;
+  if (!work.log_writes.empty() || !work.log_compactions.empty() || work.identity_to_write)
+    oldest_unsynced_write_at_ms_ = 0;
   counters_.increment(&StoreStats::wal_sync_count);
   for (Group& group : groups_) {
     if (flushed_index_by_group[group.id.value] > group.durable_applied_index)
