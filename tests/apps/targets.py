@@ -134,8 +134,8 @@ class ManyShards(Seshat):
         """The last node, once all nodes lead a part of the shards."""
         for node in self._nodes.values():
             node.check()
-        roles = [ask(port, "ROLE") for port in self._nodes]
-        return list(self._nodes)[-1] if all(role and role[1][0] == ("$", b"master") for role in roles) else None
+        roles = [ask(port, "INFO", "raft") for port in self._nodes]
+        return list(self._nodes)[-1] if all(role and re.search(rb"raft_group_(?![01]_)\d+_role:leader", role[1]) for role in roles) else None
 
     def is_ready(self, application):
         """Call it also when an application has ended."""

@@ -55,7 +55,7 @@ def test_one_transaction_adds_10000_jobs(connect):
 def test_config_set_raises_the_size_of_requests_for_connected_clients(start_cluster):
     cluster = start_cluster(3, "--client.on_follower=forward", "--storage.memory_mb=512")
     cluster.await_newest_version()
-    follower = next(node for node in cluster.running() if plain(ask(node.port, "ROLE"))[0] != "master")
+    follower = next(node for node in cluster.running() if "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
     client, value = Connection(follower.port), b"v" * (40 << 20)
     assert is_error(client.call("CONFIG", "SET", "limits.max_value_size_bytes", len(value)))
     assert "an eighth" in plain(client.call("CONFIG", "SET", "limits.max_request_size_bytes", 65 << 20))

@@ -128,6 +128,7 @@ inline constexpr Choices<2> kProfileNames = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedReplyFormats = {"redis", "leader-id"};
 inline constexpr Choices<2> kReportedServerModes = {"auto", "cluster"};
+inline constexpr Choices<2> kReportedRoles = {"auto", "raft"};
 inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
@@ -332,6 +333,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "client.on_follower", "what a follower does with commands for the leader"),
     define_setting<&Config::Client::mode, kReportedServerModes>(
         "client.mode", "\"cluster\": never call this node standalone"),
+    define_setting<&Config::Client::role, kReportedRoles>(
+        "client.role", "\"raft\": only a leader calls itself master"),
     define_setting<&Config::Client::follower_reads, kFollowerReadModes>(
         "client.follower_reads", "reads on a follower after READONLY"),
     define_setting<&Config::Client::on_unknown_outcome, kUnknownOutcomePolicies>(

@@ -39,6 +39,7 @@ struct Config {
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
   enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };
   enum class ReportedServerMode : std::uint8_t { kAuto, kCluster };
+  enum class ReportedRole : std::uint8_t { kAuto, kRaft };
   enum class FollowerRequestPolicy : std::uint8_t {
     kRedirect,
     kForward,
@@ -120,6 +121,7 @@ struct Config {
     MovedReplyFormat moved = MovedReplyFormat::kRedis;
     FollowerRequestPolicy on_follower = FollowerRequestPolicy::kRedirect;
     ReportedServerMode mode = ReportedServerMode::kAuto;
+    ReportedRole role = ReportedRole::kAuto;
     FollowerReadMode follower_reads = FollowerReadMode::kLinearizable;
     UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
     std::string master_names = "mymaster";  // comma-separated names for SENTINEL MASTERS

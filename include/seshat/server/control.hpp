@@ -133,6 +133,19 @@ class ServerControl {
   [[nodiscard]] bool acts_as_standalone(const Session& session) const {
     return is_standalone_by_default && !session.is_cluster_aware;
   }
+  Config::FollowerRequestPolicy follower_policy = Config::FollowerRequestPolicy::kRedirect;
+  // Returns whether this client can use any node as if it were the only server.
+  [[nodiscard]] bool acts_as_one_server(const Session& session) const {
+    using Policy = Config::FollowerRequestPolicy;
+    return session.wants_forwarding || follower_policy == Policy::kForward ||
+           (follower_policy == Policy::kAuto && !session.is_cluster_aware);
+  }
+  bool always_reports_raft_role = false;  // see client.role
+  // Returns whether the node calls itself a master to this client, even while it is a follower.
+  [[nodiscard]] bool acts_as_master(const Session& session) const {
+    return acts_as_one_server(session) && !always_reports_raft_role && !session.is_cluster_aware &&
+           !session.read_only;
+  }
   // Whether shutdown has begun. The node stops once the requests in flight are answered.
   bool is_shutting_down = false;
 
@@ -170,6 +183,9 @@ class ServerControl {
     is_standalone_by_default =
         client_settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
         client_settings.mode == Config::ReportedServerMode::kAuto;
+    follower_policy = client_settings.on_follower;
+    always_reports_raft_role = client_settings.role == Config::ReportedRole::kRaft ||
+                               client_settings.mode == Config::ReportedServerMode::kCluster;
     for (const std::string_view name : split(sentinel_master_names, ", "))
       switch_master_announcer.add_master_name(name);
   }

@@ -238,7 +238,8 @@ inline void hello(const LocalCall& call) {
   call.session.protocol = options.protocol;
   if (options.name) call.session.name = *options.name;
   const Topology topology = call.server.topology();
-  const bool is_master = topology.first_shard_led_by(topology.self) != nullptr;
+  const bool is_master = call.server.acts_as_master(call.session) ||
+                         topology.first_shard_led_by(topology.self) != nullptr;
   resp::Writer reply = call.reply();
   reply.map(7);
   reply.field("server", "redis");

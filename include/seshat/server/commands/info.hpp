@@ -62,6 +62,34 @@ inline void append_version_and_mode(const LocalCall& call, std::string_view sect
   }
 }
 
+// Returns whether this node leads no shard, but calls itself a master to the client.
+inline bool is_follower_acting_as_master(const LocalCall& call) {
+  if (!call.server.acts_as_master(call.session)) return false;
+  const Topology topology = call.server.topology();
+  return topology.first_shard_led_by(topology.self) == nullptr;
+}
+
+// Appends the section "replication" of a master whose replicas are the other connected nodes.
+inline void append_replication_as_master(const ServerControl& server, std::string& out) {
+  Topology topology = server.topology();
+  std::erase_if(topology.nodes, [&](const ClusterNode& node) {
+    return node.id == topology.self || !node.connected || node.host.empty();
+  });
+  const ClusterStatus status = server.cluster_status();
+  const GroupId shard = server.routing().shard_of(0, 0);
+  node_info::append_field(out, "role", "master");
+  node_info::append_field(out, "connected_slaves", topology.nodes.size());
+  node_info::append_field(out, "master_repl_offset",
+                          replication_offset(status, topology.self, shard));
+  std::size_t replica_number = 0;
+  for (const ClusterNode& node : topology.nodes) {
+    node_info::append_field(
+        out, "slave" + std::to_string(replica_number++),
+        "ip=" + node.host + ",port=" + std::to_string(node.port) +
+            ",state=online,offset=" + std::to_string(replication_offset(status, node.id, shard)));
+  }
+}
+
 }  // namespace detail
 
 // Appends the lines of INFO server that describe the process and its operating system.
@@ -141,7 +169,11 @@ inline void info(const LocalCall& call) {
     title[0] = to_upper(title.substr(0, 1))[0];
     text += "# " + title + "\r\n";
     detail::append_version_and_mode(call, section, text);
-    call.server.append_info(section, text);
+    if (section == "replication" && detail::is_follower_acting_as_master(call)) {
+      detail::append_replication_as_master(call.server, text);
+    } else {
+      call.server.append_info(section, text);
+    }
   }
   call.reply().verbatim("txt", text);
 }

@@ -12,6 +12,7 @@
 //
 // With several shards, the name "db3" stands for the leader of database 3. A node that leads any
 // shard reports itself as a master, and forwards requests for other shards to their leaders.
+// A follower that forwards a client's requests does the same; see ServerControl::acts_as_master().
 //
 // During an election, Connection delays these commands, so that the reply names the new leader. If
 // no majority of the nodes is up, there is no master. The reply is then null, or marks the master
@@ -145,7 +146,8 @@ inline void role(const LocalCall& call) {
   const auto own_replication_offset =
       static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
   resp::Writer reply = call.reply();
-  if (leader == nullptr || leader->id != topology.self) {
+  const bool is_leader = leader != nullptr && leader->id == topology.self;
+  if (!is_leader && !call.server.acts_as_master(call.session)) {
     reply.array(5);
     reply.bulk("slave");
     reply.bulk(leader == nullptr ? "" : leader->host);
