@@ -37,3 +37,35 @@ def test_a_follower_is_a_master_until_the_client_shows_that_it_knows_replicas(cl
 def test_a_setting_shows_the_real_role(start_cluster):
     follower = leader_first(start_cluster(2, "--applications", "--client.role=raft"))[-1]
     assert roles(Connection(follower.port, 3)) == ("slave", "slave", "replica")
+
+
+@contextlib.contextmanager
+def frozen(node):
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        node.process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+def test_wait_waits_for_a_slow_replica(cluster, position):
+    nodes = leader_first(cluster)
+    client = Connection(nodes[position].port)
+    with frozen(nodes[2]):
+        assert client.read_all([("SET", "k", 1), ("WAIT", 1, 0), ("WAIT", 2, 20)]) == b"+OK\r\n:1\r\n:1\r\n"
+        client.send("WAITAOF", 1, 2, 0)
+        assert eventually(lambda: "blocked_clients:1" in plain(ask(nodes[position].port, "INFO", "clients")))
+    assert plain(client.read()) == [1, 2]
+    assert client.read_all([("SET", "k", 2), ("WAIT", 9, 0)]) == b"+OK\r\n:2\r\n"
+
+
+def test_wait_ends_when_its_client_hangs_up(cluster):
+    leader, _, follower = leader_first(cluster)
+    client = Connection(leader.port)
+    with frozen(follower):
+        assert client.call("SET", "k", 1) == OK
+        client.send("WAIT", 2, 0)
+        assert eventually(lambda: "blocked_clients:1" in plain(ask(leader.port, "INFO", "clients")))
+        client.close()
+        assert eventually(lambda: "blocked_clients:0" in plain(ask(leader.port, "INFO", "clients")))

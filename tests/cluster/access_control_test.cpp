@@ -333,7 +333,7 @@ TEST_CASE("WAIT counts only the voters that have all writes") {
              StartsWith("-ERR WAIT cannot be used with replica instances."));
   cluster.pause(follower);
   const std::vector<std::string> replies =
-      client.pipeline({{"SET", "k", "w"}, {"WAIT", "2", "0"}, {"PING"}});
+      client.pipeline({{"SET", "k", "w"}, {"WAIT", "2", "100"}, {"PING"}});
   CHECK(replies == std::vector<std::string>{"+OK", ":1", "+PONG"});
   cluster.resume(follower);
   CHECK(eventually(10s, [&] { return client.ask("WAIT", "2", "0") == ":2"; }));

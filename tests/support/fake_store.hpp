@@ -65,6 +65,9 @@ class FakeStore : public ReplicatedStore {
                                           bool /*client_follows_redirects*/) const override {
     return false;
   }
+  void query_replica_progress(GroupId, const ProgressCallback& done) override {
+    done(ReplicaProgress{});
+  }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }
   [[nodiscard]] bool has_loaded_acl_users() override { return true; }
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(

@@ -298,6 +298,7 @@ enum class CommandKind : std::uint8_t {
   kSql,
   kRdbSync,
   kCountSubscribers,
+  kWaitForReplicas,
 };
 
 // The properties of a command. The first group holds Redis' command flags, named as COMMAND shows

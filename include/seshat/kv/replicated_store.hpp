@@ -19,6 +19,7 @@
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica_io.hpp"
+#include "seshat/cluster/replica_progress.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -165,6 +166,10 @@ class ReplicatedStore {
   // Returns whether a client's write to `group` would be redirected to another node.
   [[nodiscard]] virtual bool would_redirect_write(GroupId group,
                                                   bool client_follows_redirects) const = 0;
+  using ProgressCallback = std::function<void(const std::optional<ReplicaProgress>&)>;
+  // Asks the group's leader for the progress of its followers. Calls `done` once, perhaps before
+  // this function returns. Passes nullopt if no leader answers.
+  virtual void query_replica_progress(GroupId group, const ProgressCallback& done) = 0;
   // Returns the ACL users that have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has

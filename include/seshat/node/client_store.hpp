@@ -8,6 +8,7 @@
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
+#include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/node/backups.hpp"
@@ -259,6 +260,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                           bool client_follows_redirects) const override {
     return can_forward_to_leader(group) && !should_forward_to_leader(client_follows_redirects);
   }
+  // A follower sends the query as an empty remote read, so the leader confirms its leadership first.
+  void query_replica_progress(GroupId group, const ProgressCallback& done) override {
+    if (!can_forward_to_leader(group)) return done(environment_.groups[group].replica_progress());
+    read_remotely(group, {}, {}, progress_waiters_.create_waiter([done](const Outcome* outcome) {
+      done(outcome != nullptr ? ReplicaProgress::decode(outcome->reply) : std::nullopt);
+    }));
+  }
   [[nodiscard]] ChangedUsers take_changed_users() override {
     return environment_.groups[kFirstDataGroup].take_changed_users();
   }
@@ -450,9 +458,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                  Waiter& waiter) override {
     if (kind == EncodedMessageKind::kBackupRequest)
       return backup_service_->handle_peer_request(encoded_request, waiter);
+    if (encoded_request.empty()) return serve_replica_progress(group, waiter);
     remote_read_handler_ != nullptr
         ? remote_read_handler_->execute_read(group, encoded_request, waiter)
         : waiter.on_failed(Refusal::kNotLeader);
+  }
+  void serve_replica_progress(GroupId group, Waiter& waiter) const {
+    const bool is_shard = std::ranges::count(routing_table().shards(), group) != 0;
+    const auto progress = is_shard ? environment_.groups[group].replica_progress() : std::nullopt;
+    if (!progress) return waiter.on_failed(Refusal::kNotLeader);
+    waiter.on_done({Outcome::Kind::kReply, 0, progress->encode()});
   }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
     return environment_.local_member.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
@@ -527,6 +542,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
 
   const Environment environment_;
+  CallbackWaiters progress_waiters_;
   TransactionCoordinator transaction_coordinator_;
   RequestForwarder request_forwarder_;
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.

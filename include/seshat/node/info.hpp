@@ -490,7 +490,9 @@ class LiveNodeStatusView final : public NodeStatusView {
     return node_info::shard_usage(components_, group);
   }
   [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
-    return components_.groups[group].caught_up_replica_count();
+    const std::optional<ReplicaProgress> progress = components_.groups[group].replica_progress();
+    if (!progress) return std::nullopt;
+    return progress->count_replicas_with(progress->acknowledged_index);
   }
   void append_info_section(std::string_view section, std::string& out) const override {
     if (section == "raft") return append_raft_section(out, components_);

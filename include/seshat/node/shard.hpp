@@ -20,6 +20,7 @@
 
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/replica.hpp"
+#include "seshat/cluster/replica_progress.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
@@ -220,9 +221,8 @@ class Shard final : public Group {
   [[nodiscard]] std::uint64_t take_largest_write_bytes() {
     return state_machine_.take_peak_entry_written_bytes();
   }
-  // Returns how many other voters have all committed entries, or nullopt if this node does not
-  // lead.
-  [[nodiscard]] std::optional<std::size_t> caught_up_replica_count() const;
+  // Returns the progress of the other voters, or nullopt if this node does not lead.
+  [[nodiscard]] std::optional<ReplicaProgress> replica_progress() const;
 
   // Returns how many expired keys this node has removed as the leader.
   [[nodiscard]] std::uint64_t expired_key_count() const {
@@ -364,23 +364,29 @@ inline ChangedKeys Shard::take_changed_keys() {
 
 // ---- Replication --------------------------------------------------------------------------------
 
-// Counts the other voters that have all committed entries. In a joint configuration, counts the
-// old and the new voters separately and returns the smaller count.
-inline std::optional<std::size_t> Shard::caught_up_replica_count() const {
+// In a joint configuration, an entry counts as being on n replicas only if n old voters and n new
+// voters have it.
+inline std::optional<ReplicaProgress> Shard::replica_progress() const {
   if (!raft().is_leader()) return std::nullopt;
-  const std::vector<raft::PeerStatus> peers = raft().peers();
-  const auto count_caught_up = [&](const std::vector<NodeId>& voters) {
-    return static_cast<std::size_t>(
-        std::count_if(peers.begin(), peers.end(), [&](const raft::PeerStatus& peer) {
-          const bool is_voter = std::find(voters.begin(), voters.end(), peer.id) != voters.end();
-          return is_voter && peer.id != raft().id() && peer.match_index >= raft().commit_index();
-        }));
+  const auto sorted_match_indexes = [&](const std::vector<NodeId>& voters) {
+    std::vector<Index> indexes;
+    for (const raft::PeerStatus& peer : raft().peers()) {
+      if (std::ranges::count(voters, peer.id) != 0) indexes.push_back(peer.match_index);
+    }
+    std::sort(indexes.rbegin(), indexes.rend());
+    return indexes;
   };
   const raft::Configuration& configuration = raft().configuration();
-  const std::size_t caught_up_voter_count = count_caught_up(configuration.voters);
-  return configuration.outgoing.empty()
-             ? caught_up_voter_count
-             : std::min(caught_up_voter_count, count_caught_up(configuration.outgoing));
+  std::vector<Index> indexes = sorted_match_indexes(configuration.voters);
+  if (!configuration.outgoing.empty()) {
+    const std::vector<Index> old_indexes = sorted_match_indexes(configuration.outgoing);
+    indexes.resize(std::min(indexes.size(), old_indexes.size()));
+    for (std::size_t i = 0; i < indexes.size(); ++i)
+      indexes[i] = std::min(indexes[i], old_indexes[i]);
+  }
+  // A new leader does not know yet which of its entries are committed (§8).
+  return ReplicaProgress{raft().is_current() ? raft().commit_index() : raft().log().last_index(),
+                         std::move(indexes)};
 }
 
 }  // namespace seshat

@@ -236,67 +236,85 @@ inline void time(const LocalCall& call) {
   reply.bulk(std::to_string(unix_time_us % 1'000'000));
 }
 
-// Returns how many followers have all committed entries, for WAIT. With several shards, returns the
-// minimum over the shards that the client has written to. If the client has written nothing, all
-// shards are included. For a shard that another node leads, this node does not know the exact
-// count. It then uses the minimum that a commit guarantees: the number of followers needed for a
-// majority. Returns nullopt on a follower of an unsharded cluster.
-inline std::optional<std::size_t> min_caught_up_replicas(const LocalCall& call) {
-  // The smallest count of caught-up replicas among the shards checked so far.
-  std::optional<std::size_t> min_replica_count;
-  const std::uint64_t written_shards_mask =
-      call.session.written_groups_mask >> call.server.routing().shards().front().value;
-  for (const ClusterShard& shard : call.server.topology().shards) {
-    if (call.server.routing().is_unsharded_cluster())
-      return call.server.caught_up_replica_count(shard.id);
-    const bool should_count_shard =
-        written_shards_mask == 0 || (call.session.written_groups_mask >> shard.id.value & 1) != 0;
-    if (!should_count_shard) continue;
-    const std::size_t replica_count =
-        call.server.caught_up_replica_count(shard.id).value_or(shard.replicas.size() / 2);
-    min_replica_count = std::min(min_replica_count.value_or(replica_count), replica_count);
-  }
-  return min_replica_count;
+// Returns the shards that the client has written to, or all shards if it has written nothing.
+inline std::vector<GroupId> shards_to_wait_for(const RoutingTable& routing,
+                                               const Session& session) {
+  std::vector<GroupId> shards = routing.shards();
+  std::erase_if(
+      shards, [&](GroupId shard) { return (session.written_groups_mask >> shard.value & 1) == 0; });
+  return shards.empty() ? routing.shards() : shards;
 }
 
-// Handles WAIT numreplicas timeout: replies with the number of other voters that are known to have
-// every committed entry. This function never blocks. It runs after the client's earlier writes were
-// acknowledged, so a majority already has these writes on disk.
-inline void wait(const LocalCall& call) {
-  const std::optional<std::size_t> replica_count = min_caught_up_replicas(call);
-  if (!replica_count) {
-    return call.reply().error(
-        "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
-        "a replica is configured to be writable (which is not the default) writes to replicas are "
-        "just local and are not propagated.");
+// Returns how many followers are known to have all acknowledged writes of a shard. If another node
+// leads, this is the number that a commit guarantees.
+inline std::size_t known_replica_count(const ServerControl& server, GroupId id) {
+  if (const auto count = server.caught_up_replica_count(id)) return *count;
+  Topology topology = server.topology();
+  const auto shard = std::ranges::find(topology.shards, id, &ClusterShard::id);
+  if (shard == topology.shards.end()) return 0;
+  for (const MemberStatus& member : server.cluster_status().members) {
+    if (member.info.state != MemberState::kActive) std::erase(shard->replicas, member.info.id);
   }
-  if (!resp::parse_integer(call.args[1])) {
-    return call.reply().error("ERR value is not an integer or out of range");
-  }
-  const auto timeout_ms = resp::parse_integer(call.args[2]);
-  if (!timeout_ms) return call.reply().error("ERR timeout is not an integer or out of range");
-  if (*timeout_ms < 0) return call.reply().error("ERR timeout is negative");
-  call.reply().integer(*replica_count);
+  return shard->replicas.size() / 2;
 }
 
-// Handles WAITAOF numlocal numreplicas timeout, without blocking. The reply is 1 (for the leader's
-// disk), followed by the number of other voters that have every committed entry on disk.
-inline void wait_aof(const LocalCall& call) {
+struct WaitArguments {
+  std::size_t replica_count = 0;
+  std::uint64_t timeout_ms = 0;  // 0: no timeout
+};
+
+// Returns the error for a follower that redirects the client's writes, or "" if WAIT is allowed.
+inline std::string_view wait_on_replica_error(const LocalCall& call) {
+  const RoutingTable& routing = call.server.routing();
+  if (call.server.acts_as_one_server(call.session) || !routing.is_unsharded_cluster() ||
+      call.server.caught_up_replica_count(routing.shard_of(0, 0)))
+    return {};
+  if (call.command.name == "waitaof") return "ERR WAITAOF cannot be used with replica instances.";
+  return "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if "
+         "a replica is configured to be writable (which is not the default) writes to replicas are "
+         "just local and are not propagated.";
+}
+
+// Parses WAIT numreplicas timeout, or WAITAOF numlocal numreplicas timeout. On failure, replies
+// with an error and returns nullopt.
+inline std::optional<WaitArguments> parse_wait_or_reply(const LocalCall& call) {
   resp::Writer reply = call.reply();
-  const auto required_local_fsyncs = arguments::parse_integer_or_reply(reply, call.args[1]);
-  if (!required_local_fsyncs) return;
-  if (*required_local_fsyncs < 0 || *required_local_fsyncs > 1)
-    return reply.error("ERR value is out of range, value must between 0 and 1");
-  if (!arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositiveError))
-    return;
-  const auto timeout_ms = resp::parse_integer(call.args[3]);
-  if (!timeout_ms) return reply.error("ERR timeout is not an integer or out of range");
-  if (*timeout_ms < 0) return reply.error("ERR timeout is negative");
-  const std::optional<std::size_t> replica_count = min_caught_up_replicas(call);
-  if (!replica_count) return reply.error("ERR WAITAOF cannot be used with replica instances.");
-  reply.array(2);
-  reply.integer(1);
-  reply.integer(*replica_count);
+  const auto fail = [&](std::string_view error) {
+    reply.error(error);
+    return std::nullopt;
+  };
+  auto count = arguments::parse_integer_or_reply(reply, call.args[1]);
+  if (count && call.command.name == "waitaof") {
+    if (*count < 0 || *count > 1)
+      return fail("ERR value is out of range, value must between 0 and 1");
+    count = arguments::parse_integer_at_least(reply, call.args[2], 0, arguments::kNotPositiveError);
+  }
+  if (!count) return std::nullopt;
+  const auto timeout_ms = resp::parse_integer(call.args.back());
+  if (!timeout_ms) return fail("ERR timeout is not an integer or out of range");
+  if (*timeout_ms < 0) return fail("ERR timeout is negative");
+  if (const auto error = wait_on_replica_error(call); !error.empty()) return fail(error);
+  return WaitArguments{static_cast<std::size_t>(std::max<std::int64_t>(*count, 0)),
+                       static_cast<std::uint64_t>(*timeout_ms)};
+}
+
+inline void write_wait_reply(const Command& command, std::size_t replica_count,
+                             resp::Writer reply) {
+  if (command.name == "waitaof") {
+    reply.array(2);
+    reply.integer(1);  // the leader's disk
+  }
+  reply.integer(replica_count);
+}
+
+// Handles WAIT and WAITAOF where they can't block, as in a transaction. Otherwise
+// server/requests/replica_wait.hpp does.
+inline void wait(const LocalCall& call) {
+  if (!parse_wait_or_reply(call)) return;
+  std::size_t replica_count = SIZE_MAX;
+  for (const GroupId shard : shards_to_wait_for(call.server.routing(), call.session))
+    replica_count = std::min(replica_count, known_replica_count(call.server, shard));
+  write_wait_reply(call.command, replica_count, call.reply());
 }
 
 inline void module_list(const LocalCall& call) { call.reply().array(0); }
@@ -474,13 +492,13 @@ inline constexpr auto kCommands = std::to_array<Command>({
      .summary = "Returns the time of this machine"},
     {.name = "wait", .local = &wait, .arity = 3,
      .flags = kConnectionCategory | kWaitsForEarlierReplies, .group = "generic", .since = "3.0.0",
-     .complexity = "O(1)", .summary = "Counts the other voters that have all acknowledged writes",
-     .syntax = "numreplicas timeout"},
-    {.name = "waitaof", .local = &wait_aof, .arity = 4,
+     .complexity = "O(1)", .summary = "Waits until other voters have all acknowledged writes",
+     .syntax = "numreplicas timeout", .kind = CommandKind::kWaitForReplicas},
+    {.name = "waitaof", .local = &wait, .arity = 4,
      .flags = kConnectionCategory | kWaitsForEarlierReplies, .group = "generic",
      .since = "7.2.0", .complexity = "O(1)",
-     .summary = "Counts the disks that have all acknowledged writes",
-     .syntax = "numlocal numreplicas timeout"},
+     .summary = "Waits until disks have all acknowledged writes",
+     .syntax = "numlocal numreplicas timeout", .kind = CommandKind::kWaitForReplicas},
 });
 // clang-format on
 

@@ -35,6 +35,7 @@
 #include "seshat/server/requests/backup.hpp"
 #include "seshat/server/requests/multi_shard.hpp"
 #include "seshat/server/requests/read.hpp"
+#include "seshat/server/requests/replica_wait.hpp"
 #include "seshat/server/requests/transaction.hpp"
 #include "seshat/server/requests/write.hpp"
 
@@ -131,6 +132,9 @@ class RequestExecutor {
           return run_pubsub_query(command, args);
         }
         break;
+      case CommandKind::kWaitForReplicas:
+        if (requests_.host.blocked_clients() == nullptr) break;
+        return requests_.add<ReplicaWaitRequest>(&command, 0).begin(args);
       case CommandKind::kLocal:
         if (command.has_flag(kSubscribes) && command.keys.first != 0 &&
             must_redirect_shard_channel(requests_.host.store(), session, args[1])) {
