@@ -69,3 +69,19 @@ def test_wait_ends_when_its_client_hangs_up(cluster):
         assert eventually(lambda: "blocked_clients:1" in plain(ask(leader.port, "INFO", "clients")))
         client.close()
         assert eventually(lambda: "blocked_clients:0" in plain(ask(leader.port, "INFO", "clients")))
+
+
+@pytest.mark.parametrize(("prefix", "name", "publish"), [("", "news", "PUBLISH"), ("P", "n*", "PUBLISH"), ("S", "news", "SPUBLISH")])
+def test_publish_counts_the_subscribers_of_all_nodes(cluster, prefix, name, publish):
+    publisher = Connection(cluster.nodes[1].port)
+    subscribers = [Connection(node.port) for node in cluster.running()]
+    for count, subscriber in enumerate(subscribers, 1):
+        subscriber.call(prefix + "SUBSCRIBE", name)
+        assert publisher.call(publish, "news", "x") == (":", count)
+    assert publisher.call(publish, "other", "x") == (":", 0)
+    assert plain(subscribers[-1].read())[-1] == "x"
+    subscribers[-1].call(prefix + "UNSUBSCRIBE")
+    assert publisher.call(publish, "news", "x") == (":", 2)
+    for subscriber in subscribers:
+        subscriber.close()
+    assert eventually(lambda: publisher.call(publish, "news", "x") == (":", 0))

@@ -435,7 +435,7 @@ TEST_CASE("waiting, caching and listening clients hear of every shard, on any no
         writer.ask("EVAL",
                    "redis.call('PUBLISH', 'news', KEYS[1]) return redis.call('RPUSH', KEYS[1], 1)",
                    "1", key) == ":1");
-    REQUIRE(writer.ask("PUBLISH", "news", "after") == ":0");
+    REQUIRE(writer.ask("PUBLISH", "news", "after") == ":1");
     CHECK(worker.receive() == key + " 1");
     CHECK(next_for_cache() == "invalidate " + key);
     CHECK(listener.receive() == "message news " + key);

@@ -22,8 +22,8 @@
 // Cost:    above kMaxUnwantedMessagesPerSec, a node without subscribers asks its peers to pause.
 // Bounds:  the queue limits of peer/link.hpp apply.
 // Threads: the loop.
-// Needs:   base/clock.hpp, cluster/message_order.hpp, format/records.hpp. The owner sends the
-//          messages (Host).
+// Needs:   base/clock.hpp, cluster/message_order.hpp, cluster/subscriber_counts.hpp,
+//          format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_PUBSUB_RELAY_HPP
 #define SESHAT_CLUSTER_PUBSUB_RELAY_HPP
 
@@ -41,6 +41,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/message_order.hpp"
+#include "seshat/cluster/subscriber_counts.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {
@@ -84,24 +85,14 @@ class PubSubRelay {
 
   using SubscriberCountReplies = std::vector<std::string>;
 
-  // The services that PubSubRelay needs from the node that owns it.
-  class Host {
-   public:
-    // Queues a message for node `to`. The message may be lost.
-    virtual void send_pubsub_message(NodeId to, PubSubMessage message) = 0;
-    [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
-    // Returns the other nodes and their addresses.
-    [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
-
-   protected:
-    ~Host() = default;
-  };
+  using Host = PubSubHost;
 
   PubSubRelay(NodeId self, const Clock& clock, Host& host)
       : self_id_(self), clock_(clock), host_(host) {}
   PubSubRelay(const PubSubRelay&) = delete;
   PubSubRelay& operator=(const PubSubRelay&) = delete;
 
+  [[nodiscard]] SubscriberCountExchange& subscriber_counts() { return subscriber_counts_; }
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers.
@@ -284,6 +275,7 @@ class PubSubRelay {
   LocalSubscribers* subscribers_ = nullptr;
   MessageReorderBuffer reorder_buffer_{
       clock_, [this](const auto&... message) { subscribers_->deliver(message...); }};
+  SubscriberCountExchange subscriber_counts_{clock_, host_};
   SentMessage last_sent_message_;
   // The last Pub/Sub message that a script has published in each shard.
   std::map<GroupId, SentMessage> last_script_messages_;
@@ -368,6 +360,11 @@ inline void PubSubRelay::handle_message(NodeId from, PubSubMessage& message) {
                                          : ""});
     case PubSubMessageKind::kCountReply:
       return handle_subscriber_count_reply(from, message.number, std::move(message.body));
+    case PubSubMessageKind::kAllCounts:
+    case PubSubMessageKind::kChangedCounts:
+    case PubSubMessageKind::kCountsReceived:
+    case PubSubMessageKind::kCountsMissed:
+      return subscriber_counts_.receive(from, message);
     case PubSubMessageKind::kMessage:
     case PubSubMessageKind::kShardMessage:
       break;
@@ -405,6 +402,7 @@ inline void PubSubRelay::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
   finish_due_queries();
   reorder_buffer_.deliver_ready_messages();
+  subscriber_counts_.tick();
   if (has_subscribers()) had_subscribers_at_ms_ = now_ms;
   for (auto& [node, paused_peer] : peers_asked_to_pause_) {
     const bool is_retry_due =
@@ -420,6 +418,7 @@ inline void PubSubRelay::on_peer_down(NodeId peer) {
   deliver_received_messages();  // must run before the peer's state is erased
   reorder_buffer_.flush_and_forget_node(peer);
   peers_that_requested_pause_.erase(peer);
+  subscriber_counts_.on_peer_down(peer);
   for (auto& [number, query] : pending_queries_) query.awaited_peers.erase(peer);
   finish_due_queries();
 }

@@ -744,6 +744,11 @@ enum class PubSubMessageKind : std::uint8_t {
   kResumed = 4,       // answers kResume: all messages are sent from now on
   kCountRequest = 5,  // asks for the receiver's subscriber counts (server/commands/pubsub.hpp)
   kCountReply = 6,
+  // Since 1.2; see cluster/subscriber_counts.hpp.
+  kAllCounts = 7,
+  kChangedCounts = 8,
+  kCountsReceived = 9,
+  kCountsMissed = 10,
 };
 
 // A Pub/Sub message or control message from one node to another.

@@ -301,7 +301,7 @@ inline Result<Frame> decode_frame(std::string_view bytes) {
   }
   // Skip published messages of kinds that only newer releases know.
   std::erase_if(frame.pubsub_messages, [](const PubSubMessage& message) {
-    return message.kind > PubSubMessageKind::kCountReply;
+    return message.kind > PubSubMessageKind::kCountsMissed;
   });
   return frame;
 }

@@ -251,8 +251,11 @@ class ServerControl {
   virtual void on_pause_changed() = 0;
 
   // ---- Publish/subscribe
-  // Sends a message to the subscribers of all nodes. Returns how many clients of this node get it.
+  // Sends a message to the subscribers of all nodes. Returns the number of receivers.
   virtual std::size_t publish(const PublishedMessage& message) = 0;
+  // Calls `done` when PUBLISH on other nodes counts this node's current subscribers. The callback
+  // may run before this call returns.
+  virtual void when_peers_know_subscribers(const std::function<void()>& done) { done(); }
   // Records that a script has published Pub/Sub messages. Later messages wait until the script's
   // messages are delivered, which keeps them in order. The arguments identify the Raft log entry
   // that ran the script.

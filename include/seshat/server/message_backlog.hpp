@@ -70,6 +70,16 @@ class MessageBacklog {
         [&](const auto*, const auto& client_ids) { receiver_count += client_ids.size(); });
     return receiver_count;
   }
+  // Returns the number of receivers on other nodes. Their patterns share the budget for matching.
+  [[nodiscard]] std::size_t count_remote_receivers(const PublishedMessage& message,
+                                                   const SubscriberCountExchange& counts,
+                                                   bool may_match_patterns) {
+    const auto receivers =
+        counts.count_remote_receivers(message.subscription_kind(), message.channel,
+                                      may_match_patterns ? kMatchStepsPerIteration : 0);
+    match_steps_this_iteration_ += receivers.match_steps;
+    return receivers.count;
+  }
 
   // Delivers queued Pub/Sub messages, up to a limit on pattern matching work. Call it once per
   // event loop iteration.

@@ -261,8 +261,16 @@ class RedisServer final : public Server,
         message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
     const bool must_deliver_now = node_->pubsub_relay().publish_to_peers(
         message.is_sharded, message.channel, message.text, shard);
-    return must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
-                            : message_backlog_.count_receivers(message);
+    const bool may_match_patterns = can_publish_now();
+    const std::size_t local_count = must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
+                                                     : message_backlog_.count_receivers(message);
+    if (!message.counts_all_nodes) return local_count;
+    return local_count +
+           message_backlog_.count_remote_receivers(
+               message, node_->pubsub_relay().subscriber_counts(), may_match_patterns);
+  }
+  void when_peers_know_subscribers(const std::function<void()>& done) override {
+    node_->pubsub_relay().subscriber_counts().when_peers_have_counts(done);
   }
   // Records that the script in the log entry at `entry_index` has published Pub/Sub messages.
   void record_script_publish(GroupId group, Index entry_index) override {
@@ -467,6 +475,9 @@ inline Result<void> RedisServer::start_services() {
                    startup_config_);
   apply_live_settings();
   node_->pubsub_relay().set_subscribers(this);
+  subscriptions.on_count_changed = [this](auto kind, std::string_view name, std::size_t count) {
+    if (node_) node_->pubsub_relay().subscriber_counts().set_local_count(kind, name, count);
+  };
   node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
@@ -544,6 +555,7 @@ inline void RedisServer::flush() {
       has_backlog_drained)
     clients_->resume_paused_clients();
   clients_->serve();
+  node_->pubsub_relay().subscriber_counts().send_changes();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
   if (message_backlog_.must_queue_messages()) {

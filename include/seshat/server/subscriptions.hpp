@@ -11,7 +11,7 @@
 // Cost:    a message is compared with every pattern, as in Redis (see message_backlog.hpp).
 //          Leaving a channel takes time in proportion to the number of its subscribers.
 // Threads: one at a time (the event loop).
-// Needs:   base/glob.hpp, cluster/topology.hpp, resp.hpp. No other part of the server.
+// Needs:   base/glob.hpp, cluster/, resp.hpp. No other part of the server.
 #ifndef SESHAT_SERVER_SUBSCRIPTIONS_HPP
 #define SESHAT_SERVER_SUBSCRIPTIONS_HPP
 
@@ -31,18 +31,13 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/base/text.hpp"
+#include "seshat/cluster/subscriber_counts.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {
-
-enum class SubscriptionKind : std::uint8_t {
-  kChannel,       // SUBSCRIBE
-  kPattern,       // PSUBSCRIBE
-  kShardChannel,  // SSUBSCRIBE; a separate namespace from kChannel
-};
 
 // Text that is sent to several clients without a copy for each.
 using SharedText = std::shared_ptr<const std::string>;
@@ -53,7 +48,8 @@ struct PublishedMessage {
   bool is_sharded = false;  // sent with SPUBLISH
   // If set, only TLS clients (true) or only non-TLS clients (false) get the message.
   std::optional<bool> tls_filter = {};
-  std::uint32_t database = 0;  // database that the publisher has selected
+  std::uint32_t database = 0;     // database that the publisher has selected
+  bool counts_all_nodes = false;  // the publisher wants the number of receivers on all nodes
 
   [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -116,6 +112,9 @@ class Subscriptions {
  public:
   using ClientIds = std::vector<std::uint64_t>;
 
+  // If set, it is called with the new number of subscribers of a channel or pattern.
+  std::function<void(SubscriptionKind, std::string_view name, std::size_t count)> on_count_changed;
+
   // Subscribes a client to `name`. Returns false if the client was already subscribed.
   bool add(std::uint64_t client_id, Subscriber& subscriber, SubscriptionKind kind,
            std::string_view name) {
@@ -125,6 +124,7 @@ class Subscriptions {
     if (found == subscribers.end())
       found = subscribers.emplace(std::string(name), ClientIds{}).first;
     found->second.push_back(client_id);
+    if (on_count_changed) on_count_changed(kind, name, found->second.size());
     subscriber.subscribed_names_.emplace(kind, found->first);
     ++subscriber.counts_by_kind_[static_cast<std::size_t>(kind)];
     subscriber.memory_bytes_ += name.size() + kSubscriptionOverheadBytes;
@@ -252,6 +252,7 @@ class Subscriptions {
     const auto client_entry = std::ranges::find(client_ids, client_id);
     *client_entry = client_ids.back();
     client_ids.pop_back();
+    if (on_count_changed) on_count_changed(kind, name, client_ids.size());
     if (client_ids.empty()) subscribers.erase(found);
   }
 

@@ -326,4 +326,33 @@ TEST_CASE("messages stop waiting when they need too much memory", "[publishing]"
   CHECK(second.take().size() == 1);
 }
 
+TEST_CASE("a node learns the subscriber counts that it has missed or forgotten", "[publishing]") {
+  Cluster cluster;
+  cluster.loses = GENERATE(false, true);
+  cluster.node(2).publishing.subscriber_counts().set_local_count(SubscriptionKind::kPattern, "a*",
+                                                                 3);
+  cluster.node(2).publishing.subscriber_counts().send_changes();
+  cluster.settle();
+  if (!std::exchange(cluster.loses, false)) cluster.node(1).publishing.on_peer_down(NodeId{2});
+  const SubscriberCountExchange& counts = cluster.node(1).publishing.subscriber_counts();
+  CHECK(counts.count_remote_receivers(SubscriptionKind::kChannel, "ab", 1000).count == 0);
+  cluster.run_for(2 * SubscriberCountExchange::kKeepaliveIntervalMs);
+  CHECK(counts.count_remote_receivers(SubscriptionKind::kChannel, "ab", 1000).count == 3);
+}
+
+TEST_CASE("a silent peer delays only the first subscription", "[publishing]") {
+  Cluster cluster;
+  cluster.loses = true;
+  SubscriberCountExchange& counts = cluster.node(1).publishing.subscriber_counts();
+  int confirmed_count = 0;
+  counts.set_local_count(SubscriptionKind::kChannel, "a", 1);
+  counts.when_peers_have_counts([&] { ++confirmed_count; });
+  counts.send_changes();
+  CHECK(confirmed_count == 0);
+  cluster.run_for(2 * SubscriberCountExchange::kConfirmationTimeoutMs);
+  counts.set_local_count(SubscriptionKind::kChannel, "a", 2);
+  counts.when_peers_have_counts([&] { ++confirmed_count; });
+  CHECK(confirmed_count == 2);
+}
+
 }  // namespace seshat::pubsub_relay_test

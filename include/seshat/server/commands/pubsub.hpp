@@ -7,10 +7,9 @@
 //                    └─> other nodes: handle_subscriber_count_rpc() ─┘
 //
 // Messages never enter the Raft log, so they reach only the clients that are subscribed at that
-// time (docs/consistency.md). Replies and errors are those of Redis 7.4. As in Redis Cluster, the
-// reply to PUBLISH counts only this node's subscribers. PUBSUB normally counts the subscribers of
-// all nodes. For Redis Cluster clients it counts only this node's, because such clients query every
-// node themselves.
+// time (docs/consistency.md). Replies and errors are those of Redis 7.4. PUBLISH and PUBSUB count
+// the subscribers of all nodes for a client whose commands are forwarded. For other clients, they
+// count only this node's, as in Redis Cluster.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_PUBSUB_HPP
@@ -116,8 +115,13 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 
 inline void publish(const LocalCall& call, bool is_shard_channel) {
   if (call.args[1].size() > kMaxChannelNameBytes) return call.reply().error(kChannelTooLargeError);
-  const std::size_t receiver_count = call.server.publish(
-      {call.args[1], call.args[2], is_shard_channel, {}, call.session.database});
+  const std::size_t receiver_count =
+      call.server.publish({call.args[1],
+                           call.args[2],
+                           is_shard_channel,
+                           {},
+                           call.session.database,
+                           call.server.acts_as_one_server(call.session)});
   call.reply().integer(receiver_count);
 }
 

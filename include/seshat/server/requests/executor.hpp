@@ -36,6 +36,7 @@
 #include "seshat/server/requests/multi_shard.hpp"
 #include "seshat/server/requests/read.hpp"
 #include "seshat/server/requests/replica_wait.hpp"
+#include "seshat/server/requests/shared_changes.hpp"
 #include "seshat/server/requests/transaction.hpp"
 #include "seshat/server/requests/write.hpp"
 
@@ -142,6 +143,9 @@ class RequestExecutor {
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
         }
+        if (command.has_flag(kRepliesWithPush) &&
+            requests_.host.control().acts_as_one_server(session))
+          return run_subscription_change(requests_, command, args);
         break;
       case CommandKind::kContainer:
         break;

@@ -1,0 +1,255 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/cluster/subscriber_counts.hpp - tells each node how many subscribers the others have.
+//
+// PUBLISH replies with the number of receivers on all nodes. Asking the nodes would cost a round
+// trip for each message. So each node keeps a copy of the others' counts, and SUBSCRIBE pays for
+// the round trip instead.
+//
+//   set_local_count(), send_changes() ── kChangedCounts{version} ──> updates its copy
+//   when_peers_have_counts() is done <── kCountsReceived{version} ───┤
+//                                  ┌──── kCountsMissed ──────────────┘ a version is missing
+//   a peer connects ───────────────┴──── kAllCounts{version} ──────> replaces its copy
+//
+// A body is a list of protobuf fields. Field 1 is a SubscriptionKind byte and a name. Field 2
+// follows it, and is the number of subscribers. Release 1.1 ignores these messages.
+//
+// Guarantees: A node that has ever had subscribers sends a new version each second, so a peer
+//             notices a lost message. A peer that misses a deadline is not awaited until it answers.
+// Bounds:     A node's counts take at most kMaxTableBytes. Further names are not counted by peers.
+// Threads:    the loop.
+#ifndef SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
+#define SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
+
+#include <algorithm>
+#include <cstddef>
+#include <cstdint>
+#include <deque>
+#include <functional>
+#include <map>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+
+#include "seshat/base/clock.hpp"
+#include "seshat/base/glob.hpp"
+#include "seshat/format/records.hpp"
+#include "seshat/format/wire.hpp"
+
+namespace seshat {
+
+// The numbers are sent to other nodes, and must never change.
+enum class SubscriptionKind : std::uint8_t {
+  kChannel = 0,       // SUBSCRIBE
+  kPattern = 1,       // PSUBSCRIBE
+  kShardChannel = 2,  // SSUBSCRIBE; a separate namespace from kChannel
+};
+
+// The services that Pub/Sub needs from its node.
+class PubSubHost {
+ public:
+  // Queues a message for node `to`. The message may be lost.
+  virtual void send_pubsub_message(NodeId to, PubSubMessage message) = 0;
+  [[nodiscard]] virtual bool is_connected(NodeId node) const = 0;
+  // Returns the other nodes and their addresses.
+  [[nodiscard]] virtual const std::map<NodeId, std::string>& other_nodes() const = 0;
+
+ protected:
+  ~PubSubHost() = default;
+};
+
+class SubscriberCountExchange {
+ public:
+  static constexpr std::size_t kMaxTableBytes = 8 << 20;
+  static constexpr std::uint64_t kConfirmationTimeoutMs = 500;
+  static constexpr std::uint64_t kKeepaliveIntervalMs = 1'000;
+
+  SubscriberCountExchange(const Clock& clock, PubSubHost& host) : clock_(clock), host_(host) {}
+
+  // ---- The subscribers of this node
+  void set_local_count(SubscriptionKind kind, std::string_view name, std::uint64_t count) {
+    const std::string key = key_of(kind, name);
+    if (local_table_.try_set(key, count)) append_count(unsent_changes_, key, count);
+  }
+  // Sends what has changed since the last call. Call it in each iteration of the loop.
+  void send_changes() {
+    if (!unsent_changes_.empty()) send_next_version();
+  }
+  // Calls `done` when the connected peers have the current counts, or after kConfirmationTimeoutMs.
+  // `done` may run before this function returns.
+  void when_peers_have_counts(std::function<void()> done) {
+    send_all_counts_to_new_peers();
+    const std::uint64_t version = local_table_.version + (unsent_changes_.empty() ? 0 : 1);
+    if (is_confirmed(version)) return done();
+    waits_.push_back({version, clock_.now_ms() + kConfirmationTimeoutMs, std::move(done)});
+  }
+
+  // ---- The subscribers of other nodes
+  struct Receivers {
+    std::size_t count = 0;
+    std::uint64_t match_steps = 0;  // the work of comparing patterns
+  };
+  // Counts the clients of other nodes that get a message to `channel`. Leaves out the remaining
+  // patterns after `max_match_steps`.
+  [[nodiscard]] Receivers count_remote_receivers(SubscriptionKind kind, std::string_view channel,
+                                                 std::uint64_t max_match_steps) const {
+    Receivers receivers;
+    for (const auto& [node, table] : remote_tables_) {
+      const auto found = table.counts.find(key_of(kind, channel));
+      if (found != table.counts.end()) receivers.count += found->second;
+      if (kind == SubscriptionKind::kChannel)
+        table.match_patterns(channel, max_match_steps, receivers);
+    }
+    return receivers;
+  }
+
+  // ---- Events
+  void receive(NodeId from, const PubSubMessage& message) {
+    if (message.kind == PubSubMessageKind::kCountsMissed) return send_all_counts(from);
+    if (message.kind != PubSubMessageKind::kCountsReceived) return update_copy(from, message);
+    const auto peer = peers_.find(from);
+    if (peer != peers_.end()) peer->second = {.confirmed_version = message.number};
+    finish_waits();
+  }
+  void on_peer_down(NodeId peer) {
+    peers_.erase(peer);
+    remote_tables_.erase(peer);
+    finish_waits();
+  }
+  void tick() {
+    if (local_table_.version != 0) {
+      send_all_counts_to_new_peers();
+      if (clock_.now_ms() >= sent_at_ms_ + kKeepaliveIntervalMs) send_next_version();
+    }
+    std::erase_if(remote_tables_,
+                  [this](const auto& entry) { return !host_.other_nodes().contains(entry.first); });
+    if (waits_.empty() || clock_.now_ms() < waits_.front().deadline_ms) return;
+    for (auto& [node, peer] : peers_) {
+      if (peer.confirmed_version < waits_.front().version) peer.is_late = true;
+    }
+    finish_waits();
+  }
+
+ private:
+  // The subscribers of one node.
+  struct Table {
+    std::map<std::string, std::uint64_t, std::less<>> counts;  // by key_of()
+    std::size_t size_bytes = 0;
+    std::uint64_t version = 0;
+    std::uint64_t next_request_at_ms = 0;  // limits how often kCountsMissed is sent
+
+    // Returns false if the key is absent, and either needs no entry or does not fit.
+    bool try_set(std::string_view key, std::uint64_t count) {
+      constexpr std::size_t kEntryOverheadBytes = 64;
+      const std::size_t entry_bytes = key.size() + kEntryOverheadBytes;
+      const auto found = counts.find(key);
+      if (found == counts.end()) {
+        if (count == 0 || size_bytes + entry_bytes > kMaxTableBytes) return false;
+        counts.emplace(key, count);
+        size_bytes += entry_bytes;
+      } else if (count == 0) {
+        counts.erase(found);
+        size_bytes -= entry_bytes;
+      } else {
+        found->second = count;
+      }
+      return true;
+    }
+    void match_patterns(std::string_view channel, std::uint64_t max_steps,
+                        Receivers& receivers) const {
+      constexpr std::uint64_t kStepsPerPattern = 8;
+      const std::string prefix = key_of(SubscriptionKind::kPattern, {});
+      for (auto entry = counts.lower_bound(prefix); entry != counts.end(); ++entry) {
+        if (!entry->first.starts_with(prefix) || receivers.match_steps >= max_steps) return;
+        GlobMatcher glob(max_steps);
+        if (glob.matches(std::string_view(entry->first).substr(1), channel))
+          receivers.count += entry->second;
+        receivers.match_steps += kStepsPerPattern + glob.steps_used();
+      }
+    }
+  };
+  // A node to which this node sends its changes.
+  struct Peer {
+    std::uint64_t confirmed_version = 0;
+    bool is_late = false;
+  };
+  struct Wait {
+    std::uint64_t version;
+    std::uint64_t deadline_ms;
+    std::function<void()> done;
+  };
+
+  [[nodiscard]] static std::string key_of(SubscriptionKind kind, std::string_view name) {
+    std::string key(1, static_cast<char>(kind));
+    key += name;
+    return key;
+  }
+  static void append_count(std::string& body, std::string_view key, std::uint64_t count) {
+    wire::Writer out(body, key.size());
+    out.bytes(1, key);
+    out.number(2, std::optional(count));
+  }
+
+  void send_next_version() {
+    send_all_counts_to_new_peers();
+    sent_at_ms_ = clock_.now_ms();
+    const PubSubMessage message{PubSubMessageKind::kChangedCounts, ++local_table_.version, 0,
+                                std::exchange(unsent_changes_, {})};
+    for (const auto& [node, peer] : peers_) host_.send_pubsub_message(node, message);
+  }
+  void send_all_counts_to_new_peers() {
+    for (const auto& [node, address] : host_.other_nodes()) {
+      if (!peers_.contains(node) && host_.is_connected(node)) send_all_counts(node);
+    }
+  }
+  // The counts may include unsent changes. That is harmless, because a change can be applied twice.
+  void send_all_counts(NodeId to) {
+    peers_.try_emplace(to);
+    PubSubMessage message{PubSubMessageKind::kAllCounts, local_table_.version};
+    for (const auto& [key, count] : local_table_.counts) append_count(message.body, key, count);
+    host_.send_pubsub_message(to, std::move(message));
+  }
+  void update_copy(NodeId from, const PubSubMessage& message) {
+    Table& table = remote_tables_[from];
+    if (message.kind == PubSubMessageKind::kAllCounts) {
+      table = {};
+    } else if (message.number != table.version + 1) {
+      if (clock_.now_ms() < table.next_request_at_ms) return;
+      table.next_request_at_ms = clock_.now_ms() + kKeepaliveIntervalMs;
+      return host_.send_pubsub_message(from, {PubSubMessageKind::kCountsMissed});
+    }
+    std::string_view key;
+    for (wire::Reader in(message.body); in.next();) {
+      if (in.field_number() == 1) in.read_value(key);
+      if (in.field_number() == 2)
+        in.for_each_number([&](std::uint64_t count) { table.try_set(key, count); });
+    }
+    table.version = message.number;
+    host_.send_pubsub_message(from, {PubSubMessageKind::kCountsReceived, message.number});
+  }
+  [[nodiscard]] bool is_confirmed(std::uint64_t version) const {
+    return std::ranges::all_of(peers_, [&](const auto& entry) {
+      return entry.second.is_late || entry.second.confirmed_version >= version;
+    });
+  }
+  void finish_waits() {
+    while (!waits_.empty() && is_confirmed(waits_.front().version)) {
+      const Wait wait = std::move(waits_.front());
+      waits_.pop_front();
+      wait.done();
+    }
+  }
+
+  const Clock& clock_;
+  PubSubHost& host_;
+  Table local_table_;
+  std::string unsent_changes_;
+  std::uint64_t sent_at_ms_ = 0;
+  std::map<NodeId, Peer> peers_;
+  std::deque<Wait> waits_;  // oldest first; each is a request in flight, and those are limited
+  std::map<NodeId, Table> remote_tables_;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
