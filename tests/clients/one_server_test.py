@@ -85,3 +85,27 @@ def test_publish_counts_the_subscribers_of_all_nodes(cluster, prefix, name, publ
     for subscriber in subscribers:
         subscriber.close()
     assert eventually(lambda: publisher.call(publish, "news", "x") == (":", 0))
+
+
+def key_event_settings(cluster):
+    replies = [ask(node.port, "CONFIG", "GET", "notify-keyspace-events") for node in cluster.running()]
+    return {reply and plain(reply)[1] for reply in replies}
+
+
+def test_notifications_that_one_node_turns_on_come_from_all_nodes(cluster):
+    _, client, subscriber = (Connection(node.port) for node in leader_first(cluster))
+    subscriber.call("SUBSCRIBE", "__keyspace@0__:route")
+    assert client.read_all([("CONFIG", "SET", "notify-keyspace-events", "KA"), ("SET", "route", 1)]) == b"+OK\r\n" * 2
+    assert plain(subscriber.read())[-1] == "set"
+    client.read_all([("MULTI",), ("CONFIG", "SET", "notify-keyspace-events", ""), ("EXEC",)])
+    assert eventually(lambda: key_event_settings(cluster) == {""})
+
+
+def test_the_stored_notifications_override_the_file_after_a_restart(start_cluster):
+    cluster = start_cluster(1, "--shards=2", "--client.notify_keyspace_events=KA")
+    node = cluster.await_writer()
+    assert ask(node.port, "CONFIG", "SET", "notify-keyspace-events", "xE") == OK
+    node.stop(signal.SIGTERM)
+    node.start()
+    cluster.await_writer()
+    assert key_event_settings(cluster) == {"xE"}

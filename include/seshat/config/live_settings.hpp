@@ -82,6 +82,15 @@ struct ReloadResult {
   return found == kLiveSettings.end() ? nullptr : &*found;
 }
 
+// Returns whether the arguments of CONFIG SET name notify-keyspace-events.
+[[nodiscard]] inline bool sets_key_events(std::span<const std::string_view> names_and_values) {
+  for (std::size_t i = 0; i < names_and_values.size(); i += 2) {
+    const LiveSetting* setting = find_live_setting(names_and_values[i]);
+    if (setting != nullptr && setting->path == "client.notify_keyspace_events") return true;
+  }
+  return false;
+}
+
 namespace live_settings_detail {
 
 // Raises a limit to at least three times the maximum request size. The margin is needed because a

@@ -299,6 +299,7 @@ enum class CommandKind : std::uint8_t {
   kRdbSync,
   kCountSubscribers,
   kWaitForReplicas,
+  kChangeSettings,
 };
 
 // The properties of a command. The first group holds Redis' command flags, named as COMMAND shows

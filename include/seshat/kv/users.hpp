@@ -15,6 +15,7 @@
 //   row key (hex)   value
 //   70 00           the names of all users, one per line
 //   70 01 name      the format version "1", then the user's rules, one per line
+//   70 02           notify-keyspace-events, which is stored and reported like a user (since 1.2)
 //
 //   ACL SETUSER ──> log entry ──> apply_user_change() on every replica ──> UserChangeQueue
 //   event loop  ──> UserChangeQueue::take_changes() ──> server/users.hpp updates the permissions
@@ -421,8 +422,11 @@ struct ChangedUsers {
   std::map<std::string, std::optional<acl::User>, std::less<>> users;
   std::set<std::string, std::less<>> deleted_names;  // includes users that were then recreated
   bool lists_all_users = false;  // `users` lists all users, not only changed ones
+  std::optional<std::string> key_event_letters = {};  // a new value of notify-keyspace-events
 
-  [[nodiscard]] bool empty() const { return users.empty() && !lists_all_users; }
+  [[nodiscard]] bool empty() const {
+    return users.empty() && !lists_all_users && !key_event_letters;
+  }
 };
 
 // Passes changes of ACL users from the thread that applies log entries to the event loop.
@@ -447,6 +451,9 @@ class UserChangeQueue {
     if (!user) unpublished_changes_.deleted_names.emplace(name);
     unpublished_changes_.users.insert_or_assign(std::string(name), std::move(user));
   }
+  void record_key_event_letters(std::string_view letters) {
+    unpublished_changes_.key_event_letters = letters;
+  }
   // Starts a batch that will list all users. That list replaces the users known so far.
   void begin_batch_of_all_users() {
     unpublished_changes_ = {};
@@ -462,6 +469,8 @@ class UserChangeQueue {
         published_changes_.lists_all_users || unpublished_changes_.lists_all_users;
     for (auto& [name, user] : unpublished_changes_.users)
       published_changes_.users.insert_or_assign(name, std::move(user));
+    if (unpublished_changes_.key_event_letters)
+      published_changes_.key_event_letters = unpublished_changes_.key_event_letters;
     published_changes_.deleted_names.merge(unpublished_changes_.deleted_names);
     unpublished_changes_ = {};
     has_published_changes_ = true;
@@ -478,6 +487,8 @@ inline constexpr std::size_t kMaxUsers = 10'000;
 // Limit on the total size of one user's rules.
 inline constexpr std::size_t kMaxUserRulesBytes = 65'536;
 inline constexpr std::size_t kMaxUserNameBytes = 1024;
+// The name of the setting that all nodes share (server/key_event_setting.hpp).
+inline constexpr std::string_view kKeyEventSettingName = "notify-keyspace-events";
 
 namespace user_store_detail {
 
@@ -485,6 +496,7 @@ inline constexpr char kUserRowPrefix = '\x70';
 inline constexpr std::string_view kFormatVersionLine = "1\n";
 
 inline std::string user_list_row_key() { return {kUserRowPrefix, '\0'}; }
+inline std::string key_event_setting_row_key() { return {kUserRowPrefix, '\2'}; }
 inline std::string user_row_key(std::string_view name) {
   return std::string{kUserRowPrefix, '\1'} + std::string(name);
 }
@@ -615,28 +627,39 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 [[nodiscard]] inline bool is_valid_user_change(std::span<const std::string_view> arguments) {
   if (arguments.size() < 2) return false;
   if (arguments[0] == "set") return !acl::has_whitespace_or_nul(arguments[1]);
+  if (arguments[0] == kKeyEventSettingName) return arguments.size() == 2;
   return arguments[0] == "delete" &&
          std::ranges::find(arguments, acl::kDefaultUserName) == arguments.end();
 }
 
 // Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is
-// {"set", name, rule...} or {"delete", name...}. Returns false if a row could not be read; the
-// caller must then discard `batch`.
+// {"set", name, rule...} or {"delete", name...}. From cluster version 1.2 on, it may also be
+// {kKeyEventSettingName, letters}. Returns false if a row could not be read; the caller must then discard `batch`.
 [[nodiscard]] inline bool apply_user_change(Batch& batch,
                                             std::span<const std::string_view> arguments,
                                             UserChangeQueue& change_queue, resp::Writer& reply,
                                             ClusterVersion version) {
   namespace detail = user_store_detail;
+  if (arguments[0] == kKeyEventSettingName) {
+    batch.put(detail::key_event_setting_row_key(), arguments[1]);
+    change_queue.record_key_event_letters(arguments[1]);
+    reply.simple_string("OK");
+    return true;
+  }
   return arguments[0] == "set"
              ? detail::set_user(batch, arguments, change_queue, reply, version)
              : detail::delete_users(batch, arguments.subspan(1), change_queue, reply);
 }
 
-// Reads all users from `map` into `change_queue`.
+// Reads all users and notify-keyspace-events from `map` into `change_queue`.
 [[nodiscard]] inline Result<void> load_stored_users(const OrderedMap& map,
                                                     UserChangeQueue& change_queue) {
   namespace detail = user_store_detail;
   change_queue.begin_batch_of_all_users();
+  std::string letters;
+  const Lookup setting_lookup = map.get(detail::key_event_setting_row_key(), letters);
+  if (setting_lookup == Lookup::kFailed) return Error{"the users can't be read: the disk failed"};
+  if (setting_lookup == Lookup::kFound) change_queue.record_key_event_letters(letters);
   std::string encoded_names;
   const Lookup lookup = map.get(detail::user_list_row_key(), encoded_names);
   if (lookup == Lookup::kAbsent) return {};

@@ -445,6 +445,8 @@ inline void Clients::on_acl_users_changed() {
   const bool are_users_loaded = !is_awaiting_users || dependencies_.store.has_loaded_acl_users();
   ChangedUsers changed_users = dependencies_.store.take_changed_users();
   if (!changed_users.empty()) {
+    if (changed_users.key_event_letters)
+      control().on_key_event_setting_applied(*changed_users.key_event_letters);
     access_control_.users.apply_cluster_user_changes(std::move(changed_users), all_commands());
     refresh_permissions();
   }

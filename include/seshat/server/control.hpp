@@ -171,6 +171,13 @@ class ServerControl {
   // Applies CONFIG SET atomically. On failure, changes nothing and returns the error text.
   [[nodiscard]] virtual std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) = 0;
+  // Calls `done` when all nodes use the notify-keyspace-events of the last change_settings(), or
+  // with false after a timeout. The callback may run before this call returns.
+  virtual void when_key_event_setting_is_shared(const std::function<void(bool)>& done) {
+    done(true);
+  }
+  // Takes over the value of notify-keyspace-events that the cluster has stored.
+  virtual void on_key_event_setting_applied(const std::string& /*letters*/) {}
   // Reloads client.acl_file, for ACL LOAD. On failure, changes nothing and returns the error text.
   [[nodiscard]] virtual std::optional<std::string> reload_acl_file() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "

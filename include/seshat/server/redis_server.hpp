@@ -63,6 +63,7 @@
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
 #include "seshat/server/http_port.hpp"
+#include "seshat/server/key_event_setting.hpp"
 #include "seshat/server/live_events.hpp"
 #include "seshat/server/message_backlog.hpp"
 #include "seshat/server/reload.hpp"
@@ -231,6 +232,12 @@ class RedisServer final : public Server,
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
+  void when_key_event_setting_is_shared(const std::function<void(bool)>& done) override {
+    key_event_setting_.when_in_effect(done);
+  }
+  void on_key_event_setting_applied(const std::string& letters) override {
+    key_event_setting_.on_applied(letters);
+  }
   [[nodiscard]] std::optional<std::string> reload_acl_file() override {
     if (startup_config_.client.acl_file.empty()) return ServerControl::reload_acl_file();
     const Result<void> load_result = load_acl_file_users();
@@ -293,15 +300,23 @@ class RedisServer final : public Server,
     (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
   }
   [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
-  // Returns this node's answer to an encoded PUBSUB request.
+  // Returns this node's answer to an encoded PUBSUB request, or to a query of KeyEventSetting.
   [[nodiscard]] std::string answer_subscriber_count_query(
       std::string_view encoded_request) const override {
+    if (encoded_request == kKeyEventSettingName) return key_event_setting_.answer_for_peer();
     return pubsub_commands::handle_subscriber_count_rpc(subscriptions, encoded_request);
   }
   [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
 
   // ---- Settings
   void apply_live_settings();
+  // Lets the cluster's notify-keyspace-events override this node's. Returns whether they differed.
+  bool adopt_key_event_setting() {
+    const std::optional<std::string> letters = key_event_setting_.value();
+    if (!letters || *letters == live_config_.client.notify_keyspace_events) return false;
+    live_config_.client.notify_keyspace_events = *letters;
+    return true;
+  }
   // Loads the users of client.acl_file. This blocks the event loop, but the file is short.
   [[nodiscard]] Result<void> load_acl_file_users() {
     if (startup_config_.client.acl_file.empty()) return {};
@@ -330,6 +345,7 @@ class RedisServer final : public Server,
   Config file_config_;  // configuration as last read from the file
   Config live_config_;  // configuration in effect, including changes by CONFIG SET and SIGHUP
   IgnoredSettings ignored_settings_;
+  KeyEventSetting key_event_setting_{*this};
   Logger logger_;
   const SettingsLoader settings_reloader_;
   Credentials credentials_;  // certificates and secrets for new connections
@@ -556,6 +572,8 @@ inline void RedisServer::flush() {
     clients_->resume_paused_clients();
   clients_->serve();
   node_->pubsub_relay().subscriber_counts().send_changes();
+  key_event_setting_.poll(node_->store());
+  if (adopt_key_event_setting()) apply_live_settings();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
   if (message_backlog_.must_queue_messages()) {
@@ -752,6 +770,7 @@ inline void RedisServer::apply_live_settings() {
   tracer.set_sampling_and_slow_threshold(live_config_.trace.one_in,
                                          live_config_.trace.slower_than_ms);
   clients_->apply_config(live_config_);
+  adopt_key_event_setting();
   node_->set_key_event_classes(
       parse_key_event_classes(live_config_.client.notify_keyspace_events).value_or(0));
   node_->set_write_limits(live_config_.limits);
@@ -830,6 +849,8 @@ inline std::optional<std::string> RedisServer::change_settings(
   }
   live_config_ = std::move(new_config);
   ignored_settings_ = std::move(new_ignored_settings);
+  if (sets_key_events(names_and_values))
+    key_event_setting_.change(live_config_.client.notify_keyspace_events);
   apply_live_settings();
   logger_.set_levels(log_levels(live_config_));
   return std::nullopt;

@@ -159,7 +159,7 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 | `BGSAVE`, `LASTSAVE` | `BGSAVE` writes a copy of all keys for Redis to `dump.rdb`; the node never reads it, because all data is on disk already |
 | `WAIT`, `WAITAOF` | [return when all voters have the writes](one-server.md#wait), even if the client has asked for more; in a script, it counts 0 |
 | `INFO` | with `--applications`, shows a standalone server to clients that have not asked for the slots, and `CLUSTER INFO` refuses them, unless `client.mode` is `cluster` |
-| `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
+| `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; `notify-keyspace-events` [holds for the whole cluster](one-server.md#keyspace-notifications); [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
 | `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing; a selector that the user has already is not added again |
 | `CLIENT PAUSE` | with `WRITE`, it delays every `EVAL` and `FCALL`, also with the flag `no-writes`, but not `PFCOUNT` or a `PUBLISH` outside of `MULTI` |
 | `COMMAND LIST` | shows subcommands only with a filter, and never `HELP` |

@@ -415,7 +415,7 @@ inline constexpr auto kConfigSubcommands = std::to_array<Command>({
      .flags = kNoScript | kAdminCommandFlags, .group = "server", .since = "2.0.0",
      .complexity = "O(N) where N is the number of settings",
      .summary = "Changes settings until this node ends",
-     .syntax = "(parameter_value: parameter value) ..."},
+     .syntax = "(parameter_value: parameter value) ...", .kind = CommandKind::kChangeSettings},
 });
 inline constexpr auto kLatencySubcommands = std::to_array<Command>({
     {.name = "latency|doctor", .local = &latency_doctor, .arity = 2,

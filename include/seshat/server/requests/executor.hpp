@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "seshat/cluster/replica_io.hpp"
+#include "seshat/config/live_settings.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"
@@ -136,6 +137,9 @@ class RequestExecutor {
       case CommandKind::kWaitForReplicas:
         if (requests_.host.blocked_clients() == nullptr) break;
         return requests_.add<ReplicaWaitRequest>(&command, 0).begin(args);
+      case CommandKind::kChangeSettings:
+        if (!sets_key_events(args.subspan(2))) break;
+        return run_key_event_setting_change(requests_, command, args);
       case CommandKind::kLocal:
         if (command.has_flag(kSubscribes) && command.keys.first != 0 &&
             must_redirect_shard_channel(requests_.host.store(), session, args[1])) {

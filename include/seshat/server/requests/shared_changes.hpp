@@ -23,6 +23,23 @@ inline void run_subscription_change(InFlightRequests& requests, const Command& c
   server.when_peers_know_subscribers([&request] { request.requests.finish(request); });
 }
 
+// Runs a CONFIG SET that names notify-keyspace-events.
+inline void run_key_event_setting_change(InFlightRequests& requests, const Command& command,
+                                         Args args) {
+  ServerControl& server = requests.host.control();
+  Request& request = requests.add(&command, 0);
+  command.local({command, args, requests.session, server, request.reply});
+  if (request.reply.starts_with('-')) return requests.finish(request);
+  requests.delay_later_requests(request);
+  server.when_key_event_setting_is_shared([&request](bool is_shared) {
+    if (!is_shared) {
+      request.reply.clear();
+      request.writer().error("ERR timeout: only this node has the new settings so far");
+    }
+    request.requests.finish(request);
+  });
+}
+
 }  // namespace seshat
 
 #endif  // SESHAT_SERVER_REQUESTS_SHARED_CHANGES_HPP
