@@ -109,3 +109,7 @@ def test_the_stored_notifications_override_the_file_after_a_restart(start_cluste
     node.start()
     cluster.await_writer()
     assert key_event_settings(cluster) == {"xE"}
+
+
+def test_each_node_has_its_own_range_of_client_ids(cluster):
+    assert [plain(ask(node.port, "CLIENT", "ID")) // 10**12 for node in cluster.running()] == [0, 1, 2]

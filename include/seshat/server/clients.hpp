@@ -409,6 +409,12 @@ inline Clients::Clients(Dependencies dependencies, const Config& config)
     access_control_.users.restrict_until_cluster_users_loaded(all_commands());
     access_control_.should_wait_for_acl_users = true;
   }
+  // Behind a load balancer, CLIENT KILL may reach another node than CLIENT ID did. So each node has
+  // its own range of ids. They stay below 2^53, because some clients parse them as doubles.
+  constexpr std::uint64_t kIdsPerNode = 1'000'000'000'000;
+  constexpr std::uint64_t kIdRangeCount = 9'000;
+  if (config.client.on_follower != Config::FollowerRequestPolicy::kRedirect)
+    next_client_id_ += (config.node.id - 1) % kIdRangeCount * kIdsPerNode;
   io_threads_.start(config.node.threads - 1);
 }
 
