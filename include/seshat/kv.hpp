@@ -22,6 +22,7 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/config/profile.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/command.hpp"
@@ -264,7 +265,7 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
     if (command == nullptr || command->kind == CommandKind::kExec)
       return "ERR transaction too large: " + reason + rollback_suffix;
     if (command->has_flag(kScripting)) return std::string(kScriptStoppedErrorPrefix) + reason;
-    return "ERR command too large: " + reason + rollback_suffix;
+    return format_error(ErrorCode::kCommandTooLarge, reason + rollback_suffix);
   };
   switch (limit) {
     case Outcome::kOutOfSteps:

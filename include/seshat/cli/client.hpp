@@ -56,6 +56,7 @@
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/keys.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/tls.hpp"
 
@@ -438,10 +439,10 @@ inline bool is_empty_member_list(const resp::Value& reply) {
 // After such a reply, it is safe to repeat even a request that changes the cluster.
 inline bool is_temporary_failure(const resp::Value& reply) {
   if (reply.kind != resp::Kind::kError) return is_empty_member_list(reply);
-  constexpr std::array<std::string_view, 5> kRetryableErrorCodes = {
-      "LOADING", "MOVED", "CLUSTERDOWN", "TRYAGAIN", "INPROGRESS"};
-  return std::ranges::find(kRetryableErrorCodes, error_code_of(reply)) !=
-         kRetryableErrorCodes.end();
+  constexpr std::array kRetryableCodes = {ErrorCode::kLoading, ErrorCode::kMoved,
+                                          ErrorCode::kClusterDown, ErrorCode::kTryAgain,
+                                          ErrorCode::kInProgress};
+  return std::ranges::count(kRetryableCodes, parse_error_code(reply.text)) != 0;
 }
 
 // Returns the RESP command and arguments that the subcommand sends to a node.

@@ -35,6 +35,7 @@
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/collections/hash.hpp"
 #include "seshat/format/databases.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::cli {
@@ -256,13 +257,16 @@ class RunningClusterWriter final : public backup::RecordSink {
     });
     return send_result ? replies : send_result.error();
   }
-  // Sends one idempotent request to the leader, with retries. An error reply becomes an Error.
-  [[nodiscard]] Result<resp::Value> call(const Words& words) {
+  // Sends one idempotent request to the leader, with retries. An error reply becomes an Error,
+  // unless it has the code `harmless_error`.
+  [[nodiscard]] Result<resp::Value> call(const Words& words,
+                                         std::optional<ErrorCode> harmless_error = {}) {
     std::string request;
     resp::append_command(request, words);
     const auto replies = call_pipelined(request, 1);
     if (!replies) return replies.error();
-    if (replies->front().kind == resp::Kind::kError)
+    if (replies->front().kind == resp::Kind::kError &&
+        parse_error_code(replies->front().text) != harmless_error)
       return Error{classify_error(replies->front()).error_message};
     return replies->front();
   }
@@ -439,13 +443,12 @@ class RunningClusterWriter final : public backup::RecordSink {
   // succeed, and kRefused otherwise.
   [[nodiscard]] detail::CommandOutcome classify_error(const resp::Value& error) const {
     const std::string address = join_host_port(options_.address.host, options_.address.port);
-    constexpr std::array<std::string_view, 5> kRetryableErrorPrefixes = {
-        "NOQUORUM ", "ERR timeout", "ERR busy", "ERR outcome unknown", "ERR partly done"};
+    constexpr std::array kRetryableCodes = {ErrorCode::kNoQuorum, ErrorCode::kTimeout,
+                                            ErrorCode::kBusy, ErrorCode::kOutcomeUnknown,
+                                            ErrorCode::kPartlyDone};
     const bool is_retryable =
         detail::is_temporary_failure(error) ||
-        std::ranges::any_of(kRetryableErrorPrefixes, [&](std::string_view prefix) {
-          return error.text.starts_with(prefix);
-        });
+        std::ranges::count(kRetryableCodes, parse_error_code(error.text)) != 0;
     return {is_retryable ? kInProgress : kRefused,
             "the node at " + address +
                 " answered: " + detail::error_text_for_user(error.text, address)};

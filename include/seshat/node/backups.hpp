@@ -51,6 +51,7 @@
 #include "seshat/collections/collection.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/apply.hpp"
@@ -452,6 +453,7 @@ class BackupService final : public BackupSource {
   // The error for a backup whose shard snapshots do not show the same point in time.
   static constexpr std::string_view kInconsistentSnapshotError =
       "TRYAGAIN the shards could not be frozen at one moment";
+  static_assert(parse_error_code(kInconsistentSnapshotError) == ErrorCode::kTryAgain);
 
   void begin_backup_attempt(const StartCallback& done, int attempt_number,
                             std::uint64_t started_at_ms) {
@@ -460,13 +462,12 @@ class BackupService final : public BackupSource {
     constexpr std::uint64_t kLeaderWaitTimeoutMs = 2'000;
     const auto finish_or_retry = [=, this](Result<StartedBackup> start_result) {
       if (start_result || is_stopping_) return done(std::move(start_result));
+      const ErrorCode code = parse_error_code(start_result.error().text);
       const bool should_wait_for_leader =
-          start_result.error().text.starts_with("CLUSTERDOWN") &&
-          !environment_.routing.is_unsharded_cluster() &&
+          code == ErrorCode::kClusterDown && !environment_.routing.is_unsharded_cluster() &&
           environment_.clock.now_ms() < started_at_ms + kLeaderWaitTimeoutMs;
       const bool should_retry =
-          should_wait_for_leader || (start_result.error().text == kInconsistentSnapshotError &&
-                                     attempt_number < kMaxAttempts);
+          should_wait_for_leader || (code == ErrorCode::kTryAgain && attempt_number < kMaxAttempts);
       if (!should_retry) return done(std::move(start_result));
       ++starting_backup_count_;
       retries_for_next_tick_.emplace_back([=, this] {

@@ -9,6 +9,7 @@
 #include <string>
 
 #include "seshat/cluster/history_guard.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/node/cluster_member.hpp"
 
@@ -57,18 +58,20 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
   const Placement& placement = context.local_member.placement();
   switch (refusal) {
     case Refusal::kTimeout:
-      return "ERR timeout";
+      return format_error(ErrorCode::kTimeout);
     case Refusal::kOutcomeUnknown:
-      return std::string("ERR outcome unknown: ") +
-             (context.has_storage_failed ? "storage failed" : "leadership was lost") +
+      return format_error(ErrorCode::kOutcomeUnknown,
+                          context.has_storage_failed ? "storage failed" : "leadership was lost") +
              " while this write was in flight; it may or may not have happened";
     case Refusal::kLogFull:
-      return "ERR busy: the Raft log is full, because the disk or other nodes are too slow "
-             "(limits.max_memory_per_raft_log_mb); nothing was done";
+      return format_error(ErrorCode::kBusy,
+                          "the Raft log is full, because the disk or other nodes are too slow "
+                          "(limits.max_memory_per_raft_log_mb); nothing was done");
     case Refusal::kDiskFailed:
       return "ERR storage failure";
     case Refusal::kBusy:
-      return "ERR busy: too many requests wait for the leader; nothing was done";
+      return format_error(ErrorCode::kBusy,
+                          "too many requests wait for the leader; nothing was done");
     case Refusal::kReplyTooLarge:
       return "ERR the leader's reply is too large to be forwarded; the command was executed";
     case Refusal::kRequestTooLarge:

@@ -34,6 +34,7 @@
 #include "seshat/cli/import/source.hpp"
 #include "seshat/cli/import/target.hpp"
 #include "seshat/cli/table.hpp"
+#include "seshat/format/error_codes.hpp"
 
 namespace seshat::cli::detail {
 
@@ -289,8 +290,9 @@ class ContinuousImport {
       if (equals_ignoring_case(words[1], "flush")) return {};
       if (equals_ignoring_case(words[1], "restore")) words.back() = "REPLACE";
     }
-    const Result<resp::Value> reply = target_.cluster_writer().call(words);
-    return reply || reply.error().text.ends_with("not found") ? Result<void>() : reply.error();
+    const Result<resp::Value> reply =
+        target_.cluster_writer().call(words, ErrorCode::kLibraryNotFound);
+    return reply ? Result<void>() : reply.error();
   }
 
   // ---- Following

@@ -27,6 +27,7 @@
 #include "seshat/backup/rdb_value.hpp"
 #include "seshat/cli/import/replica_link.hpp"
 #include "seshat/cli/running_cluster.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/key_scope.hpp"
 
@@ -408,8 +409,9 @@ class ImportTarget {
     for (std::size_t i = 0; i < batches.size(); ++i) {
       auto& [shard, progress, command_count, serialized_progress] = batches[i];
       const resp::Value& reply = (*replies)[i];
-      has_progress_conflict_ = reply.text.starts_with("CONFLICT");
-      if (reply.text.starts_with("ERR command too large") && command_count > 1) {
+      const ErrorCode code = parse_error_code(reply.text);
+      has_progress_conflict_ = code == ErrorCode::kConflict;
+      if (code == ErrorCode::kCommandTooLarge && command_count > 1) {
         shard->max_batch_commands = command_count / 2;
         continue;
       }
@@ -427,7 +429,8 @@ class ImportTarget {
   [[nodiscard]] static Error make_batch_error(const std::string& error, const Shard& shard) {
     std::string text = detail::error_text_for_user(error, {});
     if (error.ends_with("value too large")) text += " for limits.max_value_size_bytes";
-    if (!error.starts_with("ERR command too large") || shard.queue.empty()) return {text};
+    if (parse_error_code(error) != ErrorCode::kCommandTooLarge || shard.queue.empty())
+      return {text};
     const QueuedCommand& queued_command = shard.queue.front();
     const std::string request = "*" + std::to_string(queued_command.argument_count) + "\r\n" +
                                 queued_command.encoded_arguments;

@@ -23,6 +23,7 @@
 #include "seshat/backup/rdb_codec.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
+#include "seshat/format/error_codes.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/script.hpp"
@@ -229,7 +230,8 @@ inline void delete_library(WriteCall& call) {
   if (call.is_validation_only()) return;
   FunctionStore store(call.keyspace->rows());
   if (store.failed()) return call.keyspace->mark_read_failed();
-  if (!store.erase_library(call.args[2])) return call.reply.error("ERR Library not found");
+  if (!store.erase_library(call.args[2]))
+    return call.reply.error(format_error(ErrorCode::kLibraryNotFound));
   (void)store.save();
   call.reply.simple_string("OK");
 }
