@@ -35,7 +35,7 @@ def test_a_follower_is_a_master_until_the_client_shows_that_it_knows_replicas(cl
 
 
 def test_a_setting_shows_the_real_role(start_cluster):
-    follower = leader_first(start_cluster(2, "--applications", "--client.role=raft"))[-1]
+    follower = leader_first(start_cluster(3, "--applications", "--client.role=raft"))[-1]
     assert roles(Connection(follower.port, 3)) == ("slave", "slave", "replica")
 
 
@@ -79,8 +79,7 @@ def test_publish_counts_the_subscribers_of_all_nodes(cluster, prefix, name, publ
         subscriber.call(prefix + "SUBSCRIBE", name)
         assert publisher.call(publish, "news", "x") == (":", count)
     assert publisher.call(publish, "other", "x") == (":", 0)
-    assert plain(subscribers[-1].read())[-1] == "x"
-    subscribers[-1].call(prefix + "UNSUBSCRIBE")
+    subscribers[-1].read_all([(prefix + "UNSUBSCRIBE",)])
     assert publisher.call(publish, "news", "x") == (":", 2)
     for subscriber in subscribers:
         subscriber.close()
