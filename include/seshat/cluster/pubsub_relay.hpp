@@ -18,11 +18,11 @@
 //             unless they are lost. Messages are lost if a connection breaks, if this node is too
 //             slow, or if a peer does not resume within kResumeTimeoutMs. Messages are never stored
 //             or resent. They also stay in order with the messages that scripts publish
-//             (cluster/message_order.hpp).
+//             (cluster/pubsub/message_order.hpp).
 // Cost:    above kMaxUnwantedMessagesPerSec, a node without subscribers asks its peers to pause.
 // Bounds:  the queue limits of peer/link.hpp apply.
 // Threads: the loop.
-// Needs:   base/clock.hpp, cluster/message_order.hpp, cluster/subscriber_counts.hpp,
+// Needs:   base/clock.hpp, cluster/pubsub/message_order.hpp, cluster/pubsub/subscriber_counts.hpp,
 //          format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_PUBSUB_RELAY_HPP
 #define SESHAT_CLUSTER_PUBSUB_RELAY_HPP
@@ -40,8 +40,8 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/cluster/message_order.hpp"
-#include "seshat/cluster/subscriber_counts.hpp"
+#include "seshat/cluster/pubsub/message_order.hpp"
+#include "seshat/cluster/pubsub/subscriber_counts.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {

@@ -228,7 +228,7 @@ enum class OperationType : std::uint8_t {
          type == OperationType::kCommitScripts;
 }
 
-// Identifies a published message (cluster/message_order.hpp).
+// Identifies a published message (cluster/pubsub/message_order.hpp).
 struct PubSubMessageId {
   NodeId source = {};        // the publishing node, or script_publisher_id() for a script's message
   std::uint64_t number = 0;  // sequence number, or log index if a script published it; 0: none
@@ -744,7 +744,7 @@ enum class PubSubMessageKind : std::uint8_t {
   kResumed = 4,       // answers kResume: all messages are sent from now on
   kCountRequest = 5,  // asks for the receiver's subscriber counts (server/commands/pubsub.hpp)
   kCountReply = 6,
-  // Since 1.2; see cluster/subscriber_counts.hpp.
+  // Since 1.2; see cluster/pubsub/subscriber_counts.hpp.
   kAllCounts = 7,
   kChangedCounts = 8,
   kCountsReceived = 9,

@@ -487,7 +487,7 @@ inline constexpr std::size_t kMaxUsers = 10'000;
 // Limit on the total size of one user's rules.
 inline constexpr std::size_t kMaxUserRulesBytes = 65'536;
 inline constexpr std::size_t kMaxUserNameBytes = 1024;
-// The name of the setting that all nodes share (server/key_event_setting.hpp).
+// The name of the setting that all nodes share (server/pubsub/key_event_setting.hpp).
 inline constexpr std::string_view kKeyEventSettingName = "notify-keyspace-events";
 
 namespace user_store_detail {
@@ -634,7 +634,8 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 
 // Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is
 // {"set", name, rule...} or {"delete", name...}. From cluster version 1.2 on, it may also be
-// {kKeyEventSettingName, letters}. Returns false if a row could not be read; the caller must then discard `batch`.
+// {kKeyEventSettingName, letters}. Returns false if a row could not be read; the caller must then
+// discard `batch`.
 [[nodiscard]] inline bool apply_user_change(Batch& batch,
                                             std::span<const std::string_view> arguments,
                                             UserChangeQueue& change_queue, resp::Writer& reply,

@@ -260,7 +260,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                           bool client_follows_redirects) const override {
     return can_forward_to_leader(group) && !should_forward_to_leader(client_follows_redirects);
   }
-  // A follower sends the query as an empty remote read, so the leader confirms its leadership first.
+  // A follower sends the query as an empty remote read, so that no deposed leader answers.
   void query_replica_progress(GroupId group, const ProgressCallback& done) override {
     if (!can_forward_to_leader(group)) return done(environment_.groups[group].replica_progress());
     read_remotely(group, {}, {}, progress_waiters_.create_waiter([done](const Outcome* outcome) {

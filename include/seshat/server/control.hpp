@@ -268,7 +268,7 @@ class ServerControl {
   // that ran the script.
   virtual void record_script_publish(GroupId /*group*/, Index /*entry_index*/) {}
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
-  // delivery (server/message_backlog.hpp). The server retries the command when that queue is empty.
+  // delivery (server/pubsub/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }
   // Asks the other nodes to send their Pub/Sub messages to this node. Returns true if they already
   // do. Otherwise, the caller's request must wait. The server retries it once the other nodes have

@@ -63,9 +63,9 @@
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
 #include "seshat/server/http_port.hpp"
-#include "seshat/server/key_event_setting.hpp"
 #include "seshat/server/live_events.hpp"
-#include "seshat/server/message_backlog.hpp"
+#include "seshat/server/pubsub/broker.hpp"
+#include "seshat/server/pubsub/key_event_setting.hpp"
 #include "seshat/server/reload.hpp"
 #include "seshat/server/sql_redis_bridge.hpp"
 #include "seshat/server/stats.hpp"
@@ -77,10 +77,7 @@
 namespace seshat {
 
 // The implementation of Server: a node that serves Redis clients from one event loop.
-class RedisServer final : public Server,
-                          private EventLoop::Owner,
-                          private ServerControl,
-                          private LocalSubscribers {
+class RedisServer final : public Server, private EventLoop::Owner, private ServerControl {
  public:
   // Opens the node and its ports, and returns a server that is ready for run().
   [[nodiscard]] static Result<std::unique_ptr<RedisServer>> start(const Config& config,
@@ -150,7 +147,6 @@ class RedisServer final : public Server,
         std::exchange(access.should_wait_for_leader, node_->update_pending_elections());
     if (was_waiting_for_leader && !access.should_wait_for_leader) clients_->resume_paused_clients();
   }
-  void announce_leaders_to_sentinel_clients();
   // Disconnects blocked and subscribed clients during a network partition. They send no requests,
   // so they would not notice the partition otherwise.
   void disconnect_blocked_and_subscribed_clients() {
@@ -264,17 +260,7 @@ class RedisServer final : public Server,
   // Retries paused requests after a CLIENT PAUSE has begun, changed or ended.
   void on_pause_changed() override { clients_->on_pause_changed(); }
   std::size_t publish(const PublishedMessage& message) override {
-    const GroupId shard =
-        message.database == 0 ? GroupId{} : routing().shard_of(message.database, 0);
-    const bool must_deliver_now = node_->pubsub_relay().publish_to_peers(
-        message.is_sharded, message.channel, message.text, shard);
-    const bool may_match_patterns = can_publish_now();
-    const std::size_t local_count = must_deliver_now ? message_backlog_.deliver_or_enqueue(message)
-                                                     : message_backlog_.count_receivers(message);
-    if (!message.counts_all_nodes) return local_count;
-    return local_count +
-           message_backlog_.count_remote_receivers(
-               message, node_->pubsub_relay().subscriber_counts(), may_match_patterns);
+    return broker_->publish(message);
   }
   void when_peers_know_subscribers(const std::function<void()>& done) override {
     node_->pubsub_relay().subscriber_counts().when_peers_have_counts(done);
@@ -283,9 +269,7 @@ class RedisServer final : public Server,
   void record_script_publish(GroupId group, Index entry_index) override {
     node_->pubsub_relay().on_script_published(group, entry_index);
   }
-  [[nodiscard]] bool can_publish_now() const override {
-    return !message_backlog_.must_queue_messages();
-  }
+  [[nodiscard]] bool can_publish_now() const override { return !broker_->has_backlog(); }
   [[nodiscard]] bool try_subscribe_to_peers() override {
     return node_->pubsub_relay().try_resume_all_peers();
   }
@@ -295,17 +279,6 @@ class RedisServer final : public Server,
     node_->pubsub_relay().query_peer_subscriber_counts(encoded_request, on_responses);
   }
 
-  // ---- LocalSubscribers
-  void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
-    (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
-  }
-  [[nodiscard]] bool has_subscribers() const override { return !subscriptions.empty(); }
-  // Returns this node's answer to an encoded PUBSUB request, or to a query of KeyEventSetting.
-  [[nodiscard]] std::string answer_subscriber_count_query(
-      std::string_view encoded_request) const override {
-    if (encoded_request == kKeyEventSettingName) return key_event_setting_.answer_for_peer();
-    return pubsub_commands::handle_subscriber_count_rpc(subscriptions, encoded_request);
-  }
   [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
 
   // ---- Settings
@@ -359,11 +332,8 @@ class RedisServer final : public Server,
   ClientListener tls_listener_{loop_.io_context()};
   std::optional<TraceExporter> trace_exporter_;  // nullopt if traces are not exported
   std::unique_ptr<LocalNode> node_;
-  std::optional<Clients> clients_;  // all client connections; created by start_services()
-  MessageBacklog message_backlog_{
-      subscriptions, [this](const auto& message, const auto* pattern, const auto& ids) {
-        return clients_->send_to_subscribers(message, pattern, ids);
-      }};
+  std::optional<Clients> clients_;       // all client connections; created by start_services()
+  std::optional<MessageBroker> broker_;  // created by start_services()
   // Gives the SQL server access to Redis keys.
   std::optional<SqlRedisBridge> sql_redis_bridge_;
   std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
@@ -490,10 +460,7 @@ inline Result<void> RedisServer::start_services() {
   clients_.emplace(Clients::Dependencies{loop_, node_->store(), *this, credentials_, logger_},
                    startup_config_);
   apply_live_settings();
-  node_->pubsub_relay().set_subscribers(this);
-  subscriptions.on_count_changed = [this](auto kind, std::string_view name, std::size_t count) {
-    if (node_) node_->pubsub_relay().subscriber_counts().set_local_count(kind, name, count);
-  };
+  broker_.emplace(*node_, *clients_, key_event_setting_);
   node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
   if (http_endpoint_) {
@@ -564,9 +531,7 @@ inline void RedisServer::flush() {
   node_->end_loop_iteration();
   refresh_cluster_state();
   const bool has_write_pause_ended = node_->try_end_write_pause();
-  const bool had_message_backlog = message_backlog_.must_queue_messages();
-  message_backlog_.resume_delivery();
-  const bool has_backlog_drained = had_message_backlog && !message_backlog_.must_queue_messages();
+  const bool has_backlog_drained = broker_->resume_delivery();
   if (node_->pubsub_relay().poll_all_peers_resumed() || has_write_pause_ended ||
       has_backlog_drained)
     clients_->resume_paused_clients();
@@ -576,9 +541,9 @@ inline void RedisServer::flush() {
   if (adopt_key_event_setting()) apply_live_settings();
   node_->end_loop_iteration();  // call again: serve() may have started further requests
   clients_->end_iteration();
-  if (message_backlog_.must_queue_messages()) {
+  if (broker_->has_backlog()) {
     loop_.schedule_iteration();
-  } else if (const std::uint64_t dropped_count = message_backlog_.take_dropped_message_count();
+  } else if (const std::uint64_t dropped_count = broker_->take_dropped_message_count();
              dropped_count != 0) {
     logger_.warn(
         "messages were lost, because comparing them with the patterns of subscribers took "
@@ -589,25 +554,6 @@ inline void RedisServer::flush() {
   if (const auto deadline = node_->batch_deadline()) arm_proposal_batch_timer(*deadline);
 }
 
-// Announces new leaders to Sentinel clients. Skips a leader until its address is known.
-inline void RedisServer::announce_leaders_to_sentinel_clients() {
-  for (const GroupId shard : routing().shards()) {
-    const NodeId leader = node_->status_view().leader(shard);
-    if (leader == NodeId{} || leader == switch_master_announcer.last_known_leader(shard)) continue;
-    const Topology topology = node_->status_view().topology();
-    const ClusterNode* leader_node = topology.find_node(leader);
-    if (leader_node == nullptr || leader_node->host.empty()) continue;
-    clients_->unsubscribe_moved_shard_channels();
-    const SwitchMasterAnnouncer::Announcements announcements =
-        switch_master_announcer.record_new_leader(routing(), shard, *leader_node);
-    for (const bool uses_tls : {false, true}) {
-      for (const std::string& text :
-           uses_tls ? announcements.tls_messages : announcements.plain_messages)
-        (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, uses_tls});
-    }
-  }
-}
-
 inline void RedisServer::tick() {
   const bool is_busy = node_->tick_interval_ms() <= kMinTickIntervalMs;
   node_->set_cpu_saturated(
@@ -615,7 +561,7 @@ inline void RedisServer::tick() {
       cpu_contention_detector_->detect_contention(CpuContentionDetector::Clock::now()));
   node_->tick();
   refresh_cluster_state();
-  announce_leaders_to_sentinel_clients();
+  broker_->announce_leaders_to_sentinel_clients();
   if (sql_server_) tick_sql();
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();

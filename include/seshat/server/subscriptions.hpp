@@ -31,7 +31,7 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/base/text.hpp"
-#include "seshat/cluster/subscriber_counts.hpp"
+#include "seshat/cluster/pubsub/subscriber_counts.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"

@@ -1,5 +1,5 @@
 // Messages for which the search for subscribers takes long.
-#include "seshat/server/message_backlog.hpp"
+#include "seshat/server/pubsub/message_backlog.hpp"
 
 #include <cstddef>
 #include <string>

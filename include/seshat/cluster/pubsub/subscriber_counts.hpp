@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/subscriber_counts.hpp - tells each node how many subscribers the others have.
+// seshat/cluster/pubsub/subscriber_counts.hpp - shares the numbers of subscribers between nodes.
 //
 // PUBLISH replies with the number of receivers on all nodes. Asking the nodes would cost a round
 // trip for each message. So each node keeps a copy of the others' counts, and SUBSCRIBE pays for
@@ -14,11 +14,11 @@
 // follows it, and is the number of subscribers. Release 1.1 ignores these messages.
 //
 // Guarantees: A node that has ever had subscribers sends a new version each second, so a peer
-//             notices a lost message. A peer that misses a deadline is not awaited until it answers.
+//             notices a lost message. A late peer is not awaited again until it answers.
 // Bounds:     A node's counts take at most kMaxTableBytes. Further names are not counted by peers.
 // Threads:    the loop.
-#ifndef SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
-#define SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
+#ifndef SESHAT_CLUSTER_PUBSUB_SUBSCRIBER_COUNTS_HPP
+#define SESHAT_CLUSTER_PUBSUB_SUBSCRIBER_COUNTS_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -252,4 +252,4 @@ class SubscriberCountExchange {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_SUBSCRIBER_COUNTS_HPP
+#endif  // SESHAT_CLUSTER_PUBSUB_SUBSCRIBER_COUNTS_HPP

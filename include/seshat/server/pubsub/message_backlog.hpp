@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/message_backlog.hpp - spreads the search for subscribers over iterations of the
-// event loop.
+// seshat/server/pubsub/message_backlog.hpp - spreads the search for subscribers over iterations
+// of the event loop.
 //
 //   deliver_or_enqueue() ──> Subscriptions::visit_receivers() ──> Send callback
 //        │                                              ^
@@ -15,8 +15,8 @@
 //
 // Bounds:  once the queue holds kMaxQueuedBytes, further messages are dropped.
 // Threads: one at a time (the event loop).
-#ifndef SESHAT_SERVER_MESSAGE_BACKLOG_HPP
-#define SESHAT_SERVER_MESSAGE_BACKLOG_HPP
+#ifndef SESHAT_SERVER_PUBSUB_MESSAGE_BACKLOG_HPP
+#define SESHAT_SERVER_PUBSUB_MESSAGE_BACKLOG_HPP
 
 #include <cstddef>
 #include <cstdint>
@@ -150,4 +150,4 @@ class MessageBacklog {
 
 }  // namespace seshat
 
-#endif  // SESHAT_SERVER_MESSAGE_BACKLOG_HPP
+#endif  // SESHAT_SERVER_PUBSUB_MESSAGE_BACKLOG_HPP

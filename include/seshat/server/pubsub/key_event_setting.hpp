@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/key_event_setting.hpp - makes notify-keyspace-events the same on all nodes.
+// seshat/server/pubsub/key_event_setting.hpp - makes notify-keyspace-events the same on all nodes.
 //
 // An application sets it once, and then expects notifications from any node. So CONFIG SET changes
 // it on this node at once, and this class stores it beside the users (kv/users.hpp).
@@ -11,8 +11,8 @@
 // A change stays on this node until the cluster has a leader and the version 1.2.
 //
 // Threads: the event loop.
-#ifndef SESHAT_SERVER_KEY_EVENT_SETTING_HPP
-#define SESHAT_SERVER_KEY_EVENT_SETTING_HPP
+#ifndef SESHAT_SERVER_PUBSUB_KEY_EVENT_SETTING_HPP
+#define SESHAT_SERVER_PUBSUB_KEY_EVENT_SETTING_HPP
 
 #include <algorithm>
 #include <cstdint>
@@ -135,4 +135,4 @@ class KeyEventSetting {
 
 }  // namespace seshat
 
-#endif  // SESHAT_SERVER_KEY_EVENT_SETTING_HPP
+#endif  // SESHAT_SERVER_PUBSUB_KEY_EVENT_SETTING_HPP

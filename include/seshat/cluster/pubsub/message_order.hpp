@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/message_order.hpp - orders Pub/Sub messages that reach a node by different paths.
+// seshat/cluster/pubsub/message_order.hpp - orders messages that reach a node by different paths.
 //
 //   a client of node 1:   PUBLISH a   ── from node 1, number 7 ───────────────────> ┐
 //                         EVAL ... b  ── in the log, entry 40, after (node 1, 7) ─> ├─> a, b, c
@@ -14,8 +14,8 @@
 // Bounds:     A predecessor may be lost, so a message waits for at most kMaxWaitMs. If the waiting
 //             messages exceed kMaxQueuedBytes, the oldest ones are delivered at once.
 // Threads:    the loop.
-#ifndef SESHAT_CLUSTER_MESSAGE_ORDER_HPP
-#define SESHAT_CLUSTER_MESSAGE_ORDER_HPP
+#ifndef SESHAT_CLUSTER_PUBSUB_MESSAGE_ORDER_HPP
+#define SESHAT_CLUSTER_PUBSUB_MESSAGE_ORDER_HPP
 
 #include <algorithm>
 #include <cstddef>
@@ -163,4 +163,4 @@ class MessageReorderBuffer {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_MESSAGE_ORDER_HPP
+#endif  // SESHAT_CLUSTER_PUBSUB_MESSAGE_ORDER_HPP
