@@ -510,12 +510,14 @@ TEST_CASE("what gathers between two flushes, or during a write, is one frame") {
 }
 
 TEST_CASE("messages at the queue's bound are lost and counted") {
-  Pair pair({.max_raft_messages = 10});
-  for (std::uint64_t i = 1; i <= 25; ++i) pair.a->peers->send({0}, heartbeat(1, 2, i));
-  CHECK(pair.a->stats(2).queued_message_count == 10);
-  CHECK(pair.a->stats(2).dropped_message_count == 15);
-  pair.a->peers->flush();
-  CHECK(pair.b->events.wait_messages(10));
+  PeerLink link({.max_raft_messages = 10}, 1);  // no stream: a keepalive would empty the queue
+  link.on_connected(0);
+  for (std::uint64_t i = 1; i <= 25; ++i) {
+    const PeerMessage message{{0}, heartbeat(1, 2, i)};
+    CHECK((link.push(message) == PeerLink::PushResult::kQueued) == (i <= 10));
+  }
+  CHECK(link.stats().queued_message_count == 10);
+  CHECK(link.stats().dropped_message_count == 15);
 }
 
 TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for") {
