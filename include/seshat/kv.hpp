@@ -57,6 +57,7 @@ struct Limits {
   // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua
   // instruction.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
+  bool has_strict_pipeline_order = false;  // see client.pipeline_order
 };
 
 // Returns the read-only variant of a write command, such as SORT_RO for SORT. Returns nullptr if
@@ -81,6 +82,9 @@ inline constexpr std::string_view kValueTooLargeReply = "-ERR value too large\r\
 // of the RESP2 reply depends on the `command` that produced the reply. If `command` is null, only
 // the types are converted. `resp3` must be a complete reply, or the process may abort.
 void reply_in_client_protocol(std::string_view resp3, const Command* command, resp::Writer& reply);
+// The same for the reply to a request with `arg_count` arguments, including the command's name.
+void reply_in_client_protocol(std::string_view resp3, const Command& command, std::size_t arg_count,
+                              resp::Writer& reply);
 // Writes the client's reply for the `outcome` of an applied write or transaction. The reply is an
 // error if the write exceeded a limit or must be retried. `command` may be null for a transaction.
 // `limits` are only quoted in error texts.
@@ -256,6 +260,14 @@ inline void reply_in_client_protocol(std::string_view resp3, const Command* comm
   resp::write(reply, parsed_reply);
 }
 
+inline void reply_in_client_protocol(std::string_view resp3, const Command& command,
+                                     std::size_t arg_count, resp::Writer& reply) {
+  if (command.resp2_conversion == Resp2Conversion::kNullArrayWithOption && is_null_reply(resp3) &&
+      std::cmp_greater(arg_count, -command.arity))
+    return reply.null_array();
+  reply_in_client_protocol(resp3, &command, reply);
+}
+
 // Returns the error text for a write that was undone because it exceeded a limit. `limit` is an
 // Outcome::Limit. `command` may be null for a transaction.
 inline std::string limit_error_text(std::int64_t limit, const Command* command,
@@ -270,6 +282,8 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
   switch (limit) {
     case Outcome::kOutOfSteps:
       return error_with_reason(std::string(kStepLimitReason));
+    case Outcome::kKilled:
+      return "ERR a slow write was killed by SCRIPT KILL" + rollback_suffix;
     case Outcome::kOutOfDisk:
       return std::string(kDiskFullError);
     case Outcome::kKeyTooLarge:
@@ -407,6 +421,13 @@ inline bool is_proposable_outbox_batch(const Operation& operation, const Limits&
 inline bool is_proposable(const Operation& operation, const Limits& limits) {
   const std::vector<std::string_view>& arguments = operation.arguments;
   if (operation.max_value_size_bytes > limits.max_value_size_bytes) return false;
+  for (const std::string_view encoded_read : operation.carried_reads) {
+    const Result<Operation> read = codec::decode_operation(encoded_read);
+    if (!read ||
+        (read->type != OperationType::kTransaction && read->type != OperationType::kScripts) ||
+        !detail::is_proposable_transaction(*read, limits))
+      return false;
+  }
   const auto is_valid_as_command = [&](std::string_view name) {
     std::vector<std::string_view> args = {name};
     args.insert(args.end(), arguments.begin(), arguments.end());
@@ -438,6 +459,7 @@ inline bool is_proposable(const Operation& operation, const Limits& limits) {
     case OperationType::kMoveStep:
       return detail::is_proposable_move_step(operation);
     case OperationType::kAdvanceClock:
+    case OperationType::kDropSlowWrites:
     case OperationType::kTrackRemovals:
       return arguments.empty();
     case OperationType::kChangeAclUsers:

@@ -112,7 +112,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   }
   void set_write_limits(const Config::Limits& limits) override {
     write_limits_.set_configured_limits(limits);
-    request_forwarder_.set_reply_timeout_ms(write_limits_.forwarding_timeout_ms());
+    client_store_.update_forwarding_timeouts();
     is_status_dirty_ = true;
   }
   void set_dial_overrides(const config::DialOverrides& overrides) override {
@@ -629,6 +629,7 @@ inline void Node::end_loop_iteration() {
   groups_.end_loop_iteration();
   storage_->set_appends_deferred(false);
   client_store_.wake_shard_change_waiters(false);
+  if (request_forwarder_.has_writes_in_doubt()) request_forwarder_.resolve_writes_in_doubt();
   request_forwarder_.process_queued_reads();
   cluster_member_.refresh_hello_and_voting();
   cluster_member_.log_lost_entries();

@@ -70,7 +70,7 @@ def test_a_node_refuses_a_request_that_another_node_could_not_take(start_cluster
     assert client.call("CONFIG", "SET", "limits.max_request_size_bytes", 64 << 20) == OK
     assert "too large for another node" in plain(client.call("RPUSH", "list", *["x" * 60_000] * 400))
     assert b"too large for another node" in client.read_all([("MULTI",), *[("SET", "k", "x" * 60_000)] * 400, ("EXEC",)])
-    assert b"transaction too large" in client.read_all([("SET", "k", "x" * 60_000), ("MULTI",), *[("GET", "k")] * 700, ("EXEC",)])
+    assert b"transaction too large" in client.read_all([("SET", "k", "x" * 60_000), ("MULTI",), ("INCR", "n"), *[("GET", "k")] * 700, ("EXEC",)])
 
 
 def test_a_transaction_that_is_too_long_counts_as_one_refusal(start_cluster):

@@ -4,7 +4,6 @@ import os
 import time
 
 import pytest
-import redis
 from waiting import eventually
 
 from .cluster import FOUNDERS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
@@ -19,12 +18,14 @@ def test_a_leader_whose_large_packets_are_lost_gives_way(network):
     ip("link set eth0 gso_max_segs 1", inside=[leader.host.enter])
     ip(f"link set host{leader.host.number} mtu 1400")  # this end of the cable drops them in silence
     began = time.monotonic()
-    with pytest.raises(redis.RedisError):
-        leader.client().set("large", os.urandom(4000))
-    assert time.monotonic() - began < 5
+    connection = leader.client().connection_pool.get_connection("")
+    connection.send_command("APPEND", "large", os.urandom(4000))
     assert leader.logs("its entries do not")
+    assert time.monotonic() - began < 5
     assert eventually(lambda: follower.of_groups("leader")[1] not in (0, leader.id))
     write_bulk(follower, 10, 4000)
+    ip(f"link set host{leader.host.number} mtu 1500")
+    assert connection.read_response() == follower.client().strlen("large") == 4000
 
 
 def test_a_leader_that_gets_no_large_packets_hands_over(network):
@@ -58,7 +59,8 @@ def start_with_disks(network, delay_ms, *flags):
     await_ready(nodes)[0].client().set("first", 1)
     # A new cluster first stores its records, which takes several syncs in a row.
     assert eventually(lambda: all(node.client().info("persistence")["store_unsynced_age_ms"] == 0 and node.of_groups("configuration_index")[0] > 0
-                                  and node.of_groups("applied_index") == node.of_groups("last_index") for node in nodes))  # fmt: skip
+                                  and node.of_groups("applied_index") == node.of_groups("last_index") for node in nodes)), \
+        repr([(node.client().info("persistence"), node.client().info("raft")) for node in nodes])  # fmt: skip
     return leader_first(nodes)
 
 

@@ -16,6 +16,8 @@
 #include <vector>
 
 #include "seshat/format/codec.hpp"
+#include "seshat/kv.hpp"
+#include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "support/fake_store.hpp"
 
@@ -87,6 +89,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     Waiter* waiter;
     Index index;
     std::uint32_t database;
+    std::vector<std::string> carried_reads;
   };
   struct Read {
     GroupId group;
@@ -110,7 +113,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
                         {operation.arguments.begin(), operation.arguments.end()},
                         &waiter,
                         ++last_index,
-                        operation.database});
+                        operation.database,
+                        {operation.carried_reads.begin(), operation.carried_reads.end()}});
     return {last_index};
   }
   [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
@@ -175,6 +179,16 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   void apply_next(Outcome outcome = {}) {
     const Proposed next = take(proposed);
     applied[next.group] = next.index;
+    for (const std::string& encoded : next.carried_reads) {
+      const Operation read = *codec::decode_operation(encoded);
+      const Args args = decode_transaction(read.arguments)->commands.at(0).args;
+      Outcome result;
+      resp::Writer reply(result.reply, resp::Protocol::kResp3);
+      ReadScratch scratch;
+      (void)kv::find(args)->read({memory, args, slot_of(args[1]), scratch, ExpiryCheckTimes{}},
+                                 reply);
+      carried_reads::append_outcome(outcome.carried_replies, result);
+    }
     if (next.type == OperationType::kSet) memory.set(next.arguments[0], next.arguments[1]);
     if (next.type == OperationType::kTrackRemovals) keep_removals(next.index);
     next.waiter->on_done(outcome);

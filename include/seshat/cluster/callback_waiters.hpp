@@ -26,10 +26,12 @@ class CallbackWaiters {
   // Returns a new Waiter that calls `done_callback` or `failure_callback` and then deletes itself.
   // On a follower, a request with this Waiter is always forwarded to the leader.
   [[nodiscard]] Waiter& create_waiter(DoneCallback&& done_callback,
-                                      FailureCallback&& failure_callback) {
+                                      FailureCallback&& failure_callback,
+                                      bool waits_for_outcome = false) {
     const std::uint64_t id = next_id_++;
     return waiters_
-        .try_emplace(id, *this, id, std::move(done_callback), std::move(failure_callback))
+        .try_emplace(id, *this, id, std::move(done_callback), std::move(failure_callback),
+                     waits_for_outcome)
         .first->second;
   }
   [[nodiscard]] Waiter& create_waiter(const OutcomeOrNullCallback& callback) {
@@ -41,11 +43,12 @@ class CallbackWaiters {
   class CallbackWaiter final : public Waiter {
    public:
     CallbackWaiter(CallbackWaiters& owner, std::uint64_t id, DoneCallback done_callback,
-                   FailureCallback failure_callback)
+                   FailureCallback failure_callback, bool waits_for_outcome)
         : owner_(owner),
           id_(id),
           on_done_(std::move(done_callback)),
-          on_failure_(std::move(failure_callback)) {}
+          on_failure_(std::move(failure_callback)),
+          waits_for_outcome_(waits_for_outcome) {}
 
     void on_done(const Outcome& outcome) override {
       const auto keep_alive = owner_.waiters_.extract(id_);
@@ -57,12 +60,14 @@ class CallbackWaiters {
       on_failure_(refusal);
     }
     [[nodiscard]] bool must_be_forwarded() const override { return true; }
+    [[nodiscard]] bool waits_for_outcome() const override { return waits_for_outcome_; }
 
    private:
     CallbackWaiters& owner_;
     const std::uint64_t id_;
     const DoneCallback on_done_;
     const FailureCallback on_failure_;
+    const bool waits_for_outcome_;
   };
 
   std::map<std::uint64_t, CallbackWaiter> waiters_;

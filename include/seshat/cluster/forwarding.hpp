@@ -16,20 +16,24 @@
 // request_read_index() batches the reads of one loop iteration. forward_read_to_leader() is for a
 // node that has no replica of the group. Such a read is called a remote read.
 //
+// A write is "in doubt" if its leader is replaced, or its stream breaks. If its log entry names its
+// origin (since 1.2), the node finds out what happened:
+//
+//   this node applies the entry, or the leader has kept its outcome    on_done()
+//   this node applies an entry of a later term, but not the write      kNotLeader: send it again
+//   the leader confirms that the write is not in its log               kNotLeader
+//   a snapshot hides the answer, or no leader appears in time          kOutcomeUnknown
+//
 // Guarantees: Requests of one node arrive in order or are lost, and are never sent twice. A leader
-//             accepts only requests that were sent to it in its current term. A write that was sent
-//             but not answered may have been applied; it fails with kOutcomeUnknown or kTimeout. A
-//             write that was refused or never sent was not applied. A read sees the earlier writes
-//             of its connection, answered or not. A leader executes the remote reads of one
+//             accepts only requests that were sent to it in its current term. A write that fails
+//             with kOutcomeUnknown or kTimeout may have been applied. A
+//             write that was refused or never sent was not applied. A read sees the answered
+//             writes of its connection. A leader executes the remote reads of one
 //             connection and group one at a time, so their replies are in the order of execution.
 // Bounds:     For each group, a node has at most kMaxPendingRequests requests in flight. Together
 //             they hold up to about kMaxPendingSizeBytes. A leader accepts kMaxPendingRequests
 //             from each other node. Further requests are refused with kBusy. To avoid that, the
 //             owner holds back writes while should_delay_writes() is true.
-//             A leader executes remote reads only as fast as it can send their replies.
-//             While its log is full, a leader queues up to kMaxDelayedRequestBytes of requests.
-//             Each request waits for at most half the reply timeout. Beyond these limits, the
-//             leader refuses writes with kLogFull.
 // Threads:    the loop.
 // Needs:      cluster/replica.hpp, format/records.hpp. The owner sends the messages (Host).
 #ifndef SESHAT_CLUSTER_FORWARDING_HPP
@@ -39,7 +43,7 @@
 #include <compare>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -48,6 +52,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/cluster/forwarding/leader_service.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/protobuf.hpp"
 #include "seshat/format/records.hpp"
@@ -57,50 +62,16 @@ namespace seshat {
 // Forwards client requests from a follower to the leader, and serves them on the leader.
 class RequestForwarder {
  public:
-  static constexpr std::size_t kMaxPendingRequests = 65536;
+  static constexpr std::size_t kMaxPendingRequests = LeaderService::kMaxPendingRequests;
   static constexpr std::size_t kMaxPendingSizeBytes = 64U << 20;
-  // Limits the size of the requests that wait for room in a log, summed over all groups.
-  static constexpr std::size_t kMaxDelayedRequestBytes = 32U << 20;
   // A request's timeout grows by 1 ms for every kMinTransferBytesPerMs bytes of its size.
   static constexpr std::size_t kMinTransferBytesPerMs = 4'000;
   // After learning of a new leader, a follower waits this long for replies from the old leader. A
   // deposed leader still answers the requests that it has received.
   static constexpr std::uint64_t kOldLeaderReplyTimeoutMs = 500;
 
-  // Whether a message was queued for sending to a peer.
-  enum class SendResult : std::uint8_t { kQueued, kNotSent, kTooLarge };
-
-  // The services that a node provides to its RequestForwarder.
-  class Host {
-   public:
-    virtual SendResult send_forwarding_message(NodeId to, ForwardedMessage forwarded) = 0;
-    // Proposes a forwarded operation, with the same checks as for a local client. Returns the
-    // operation's log index. If the operation is refused, calls waiter.on_failed() and returns 0.
-    virtual Index propose_forwarded_write(GroupId group, const std::string& operation,
-                                          Waiter& waiter) = 0;
-    // Returns whether this node accepts forwarded requests. Returns false during shutdown.
-    [[nodiscard]] virtual bool accepts_forwarded_requests() const = 0;
-    // Returns the timestamp that a new log entry would get now. Called on the group's leader.
-    [[nodiscard]] virtual std::uint64_t leader_clock_ms(GroupId group) const = 0;
-    // Returns the leader of `group` if this node has no replica of the group, or else nullopt.
-    [[nodiscard]] virtual std::optional<Leadership> find_remote_leadership(
-        GroupId /*group*/) const {
-      return std::nullopt;
-    }
-    // ---- RPCs (remote reads and backups). A Waiter gets the reply in Outcome::reply.
-    virtual SendResult send_rpc(NodeId /*to*/, EncodedMessage&& /*message*/) {
-      return SendResult::kNotSent;
-    }
-    virtual void serve_rpc(EncodedMessageKind /*kind*/, GroupId /*group*/,
-                           const std::string& /*body*/, Waiter& waiter) {
-      waiter.on_failed(Refusal::kNotLeader);
-    }
-    // Returns whether the send queue to node `to` has room for another reply to a remote read.
-    [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
-
-   protected:
-    ~Host() = default;
-  };
+  using Host = ForwardingHost;
+  using SendResult = Host::SendResult;
 
   // Creates the forwarder for `replicas`. `timeout_ms` is how long to wait for a reply.
   // `initial_request_id` should be random, so that request ids are not reused after a restart.
@@ -118,13 +89,36 @@ class RequestForwarder {
   RequestForwarder& operator=(const RequestForwarder&) = delete;
 
   // Registers this node's replica of a group.
-  void add_replica(Replica& replica) { replicas_[replica.group()] = &replica; }
+  void add_replica(Replica& replica) {
+    replicas_[replica.group()] = &replica;
+    replica.set_origin_handler(
+        std::bind_front(&RequestForwarder::keep_outcome, this, replica.group()));
+  }
 
   // ---- on the follower
   // Forwards a write to the leader. Returns a request id, for reads that must see this write. If
-  // the write is refused, calls waiter.on_failed() and returns 0.
+  // the write is refused, calls waiter.on_failed() and returns 0. `has_origin` says that the
+  // operation contains the result of next_write_origin().
   std::uint64_t forward_write(GroupId group, std::string operation, Waiter& waiter,
-                              OperationType operation_type = OperationType::kCommand);
+                              OperationType operation_type = OperationType::kCommand,
+                              bool has_origin = false);
+  [[nodiscard]] WriteOrigin next_write_origin(GroupId group) const {
+    const std::uint64_t id = last_request_id_ + 1;
+    const std::uint64_t oldest_id =
+        in_flight_write_ids_.empty() ? id : *in_flight_write_ids_.begin();
+    return {raft_of(group).id(), id, host_.find_remote_leadership(group) ? id - oldest_id + 1 : 0};
+  }
+  // Returns how many writes have ever been in doubt.
+  [[nodiscard]] std::uint64_t interruption_count() const { return interruption_count_; }
+  [[nodiscard]] bool has_writes_in_doubt() const { return !doubts_.empty(); }
+  // Call it in each iteration of the event loop while has_writes_in_doubt().
+  void resolve_writes_in_doubt() {
+    for (auto position = doubts_.begin(); position != doubts_.end();) {
+      const std::uint64_t id = position->first;
+      resolve(id, position->second);
+      position = doubts_.upper_bound(id);
+    }
+  }
   // Calls waiter.on_read_allowed() when the local replica is current enough for a linearizable
   // read. If the read must see an earlier write, pass the result of forward_write() as
   // `after_write_id`. Otherwise pass 0.
@@ -135,15 +129,9 @@ class RequestForwarder {
       batch.after_write_id = std::max(batch.after_write_id, after_write_id);
     batch.read_waiters.push_back(&waiter);
   }
-  // Sends a read to the leader for execution. If the write `after_write_id` is still unanswered,
-  // holds the read back until the answer arrives. Otherwise the read could overtake the write,
-  // because reads and writes use separate send queues.
+  // Sends a read to the leader for execution. It may overtake writes that are still unanswered.
   void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, std::string body,
                               Waiter& waiter) {
-    if (in_flight_write_ids_.contains(after_write_id)) {
-      sent_requests_.at(after_write_id).held_back_reads.emplace_back(std::move(body), &waiter);
-      return;
-    }
     const Leadership leadership = leadership_of(group);
     if (leadership.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));
     start_rpc(leadership.leader, EncodedMessageKind::kRemoteRead,
@@ -185,35 +173,42 @@ class RequestForwarder {
            (in_flight->second.count >= kMaxPendingRequests / 16 ||
             in_flight->second.size_bytes >= kMaxPendingSizeBytes);
   }
-  [[nodiscard]] bool has_queued_remote_reads() const { return !remote_read_queues_.empty(); }
-  [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
+  [[nodiscard]] bool has_queued_remote_reads() const {
+    return leader_service_.has_queued_remote_reads();
+  }
+  [[nodiscard]] bool has_delayed_requests() const { return leader_service_.has_delayed_requests(); }
   // Returns the number of this node's requests that have no answer yet.
   [[nodiscard]] std::size_t pending_request_count() const {
     return sent_requests_.size() + unsent_read_batches_.size();
   }
 
   // ---- events
-  void receive(NodeId from, const ForwardedRequest& request);
+  void receive(NodeId from, const ForwardedRequest& request) {
+    leader_service_.receive(from, request);
+  }
   // Serves the requests that have waited for room in the log. Call it before
   // Replica::process_ready().
-  void serve_delayed_requests();
+  void serve_delayed_requests() { leader_service_.serve_delayed_requests(); }
   void receive(NodeId from, ForwardedReply reply) {
     const auto found = sent_requests_.find(reply.id);
     if (found == sent_requests_.end() || found->second.to != from)
       return;  // the request has timed out
+    if (found->second.has_origin &&
+        reply.refusal == static_cast<std::uint32_t>(Refusal::kOutcomeUnknown))
+      return begin_doubt(reply.id, found->second);
     auto extracted_request = take_sent_request(found);
     complete_sent_request(extracted_request.mapped(), reply);
-    for (auto& [body, read_waiter] : extracted_request.mapped().held_back_reads) {
-      forward_read_to_leader(extracted_request.mapped().group, reply.id, std::move(body),
-                             *read_waiter);
-    }
   }
   // Handles a request or reply of an RPC.
   void receive(NodeId from, const EncodedMessage& message);
-  // Fails all requests in flight to `peer`. Call it when a stream to or from the peer breaks.
+  // Ends the requests in flight to `peer`. Call it when a stream to or from the peer breaks.
   void on_peer_down(NodeId peer) {
-    fail_requests_if([&](const SentRequest& request) { return request.to == peer; },
-                     Refusal::kOutcomeUnknown);
+    for (auto& [id, request] : sent_requests_) {
+      if (request.to == peer && request.has_origin) begin_doubt(id, request);
+    }
+    fail_requests_if(
+        [&](const SentRequest& request) { return request.to == peer && !request.has_origin; },
+        Refusal::kOutcomeUnknown);
   }
   void on_leadership_changed(GroupId group);
   // Fails the forwarded requests that have timed out.
@@ -224,7 +219,7 @@ class RequestForwarder {
     for (auto& [key, batch] : std::exchange(unsent_read_batches_, {})) {
       send_read_batch(key.first, std::move(batch));
     }
-    if (has_queued_remote_reads()) run_remote_reads();
+    if (has_queued_remote_reads()) leader_service_.run_remote_reads();
   }
   // Fails all waiting requests. Call it when this node has failed or is stopping.
   void fail_all_requests(Refusal unsent_read_refusal = Refusal::kDiskFailed) {
@@ -247,8 +242,20 @@ class RequestForwarder {
     OperationType operation_type = OperationType::kCommand;  // set only for a write
     Waiter* waiter = nullptr;                                // the waiter of a write or an RPC
     std::vector<Waiter*> read_waiters{};                     // the waiters of a batch of reads
-    // Remote reads that are held back until the leader has answered this write.
-    std::vector<std::pair<std::string, Waiter*>> held_back_reads{};
+    std::uint64_t queried_write_id = 0;  // set if the request asks for the outcome of that write
+    // For a write whose log entry names this node
+    bool has_origin = false;
+    bool is_kept_by_replicas = false;                 // see cluster/forwarding/recent_outcomes.hpp
+    Index earlier_commit_index = {};                  // its entry can only come after this one
+    std::unique_ptr<AppliedOutcome> local_outcome{};  // set once this node has applied it
+  };
+  // The state of a write that is in doubt.
+  struct Doubt {
+    std::uint64_t deadline_ms;
+    std::uint64_t had_leader_at_ms;
+    std::uint64_t query_id = 0;
+    std::uint64_t next_query_at_ms = 0;
+    Index last_possible_index = {};  // from the leader's answer; 0: no answer yet
   };
   using SentRequestMap = std::map<std::uint64_t, SentRequest>;
   // Reads of one group that are sent to the leader as one request. Reads that follow an unanswered
@@ -257,66 +264,11 @@ class RequestForwarder {
     std::uint64_t after_write_id = 0;  // the id of the last forwarded write that the reads must see
     std::vector<Waiter*> read_waiters;
   };
-  // A request that another node has forwarded to this node. It is deleted once it is answered.
-  struct IncomingRequest final : Waiter {
-    IncomingRequest(RequestForwarder& owner, NodeId from, std::uint64_t id, GroupId group,
-                    bool is_read)
-        : owner(owner), from(from), id(id), group(group), is_read(is_read) {}
-    void on_done(const Outcome& outcome) override { owner.reply_to_request(*this, outcome); }
-    void on_read_allowed() override {
-      rpc_kind ? owner.remote_read_queues_[{from, group}].waiting_reads.push_back(this)
-               : owner.reply_with_read_index(*this);
-    }
-    void on_failed(Refusal refusal) override { owner.reply_to_request(*this, refusal); }
-    [[nodiscard]] TraceHandle trace_handle() const override { return trace; }
-    RequestForwarder& owner;
-    NodeId from;
-    std::uint64_t id;
-    GroupId group;
-    bool is_read;
-    std::optional<EncodedMessageKind> rpc_kind;
-    std::string body;                        // the payload of an RPC
-    std::uint64_t deadline_ms = 0;           // when the sender of a remote read stops waiting
-    std::uint64_t client_connection_id = 0;  // see RpcRequest::connection_id
-    bool is_running_remote_read = false;
-    Index index;        // the log index of a write
-    TraceHandle trace;  // set if the sender has requested a trace
-  };
-  struct IncomingRequestId {
-    NodeId from;
-    GroupId group;
-    std::uint64_t id;
-    friend auto operator<=>(const IncomingRequestId&, const IncomingRequestId&) = default;
-  };
-  // The queued and running reads that one other node has forwarded for one group.
-  struct RemoteReadQueue {
-    std::deque<IncomingRequest*> waiting_reads;
-    std::vector<const IncomingRequest*> running_reads;
-
-    // Returns whether `read` has to wait for a running read of the same connection.
-    [[nodiscard]] bool must_wait_for_running_read(const IncomingRequest& read) const {
-      return read.client_connection_id != 0 &&
-             std::ranges::any_of(running_reads, [&](const IncomingRequest* running_read) {
-               return running_read->client_connection_id == read.client_connection_id;
-             });
-    }
-  };
-  // A forwarded request that waits for room in the leader's log.
-  struct DelayedRequest {
-    NodeId from;
-    ForwardedRequest request;
-    std::uint64_t deadline_ms;
-
-    [[nodiscard]] std::size_t size_bytes() const {
-      return sizeof(DelayedRequest) + request.operation.size();
-    }
-  };
   // The number and total size of a group's forwarded requests that await a reply.
   struct InFlightTotals {
     std::size_t count = 0;
     std::size_t size_bytes = 0;
   };
-  using IncomingRequestMap = std::map<IncomingRequestId, std::unique_ptr<IncomingRequest>>;
 
   [[nodiscard]] const raft::Raft& raft_of(GroupId group) const {
     return replicas_.at(group)->raft();
@@ -376,16 +328,23 @@ class RequestForwarder {
         clock_.now_ms() + reply_timeout_ms_ + size_bytes / kMinTransferBytesPerMs;
     return sent_requests_[id] = {to, group, term, deadline_ms, size_bytes};
   }
+  // ---- writes in doubt
+  void keep_outcome(GroupId group, Index index, const Outcome& outcome);
+  void begin_doubt(std::uint64_t id, SentRequest& write);
+  void resolve(std::uint64_t id, Doubt& doubt);
+  void send_query(std::uint64_t id, Doubt& doubt, const Leadership& leadership);
+  void on_query_answered(std::uint64_t id, ForwardedReply& reply);
+  // Ends a write that is not among the entries after `outcomes_known_after`.
+  void end_as_missing(std::uint64_t id, Index outcomes_known_after) {
+    const auto write = take_sent_request(sent_requests_.find(id));
+    const bool is_certain = outcomes_known_after <= write.mapped().earlier_commit_index;
+    write.mapped().waiter->on_failed(is_certain ? Refusal::kNotLeader : Refusal::kOutcomeUnknown);
+  }
+
   // Asks the group's leader for the read index of a batch of reads.
   void send_read_batch(GroupId group, ReadBatch batch);
   void start_rpc(NodeId to, EncodedMessageKind kind, RpcRequest request, std::uint64_t timeout_ms,
                  Waiter& waiter);
-  // Starts or refuses a request that node `from` has forwarded. `rpc_kind` is set only for RPCs.
-  void serve_incoming_request(NodeId from, const ForwardedRequest& request,
-                              std::optional<EncodedMessageKind> rpc_kind,
-                              std::uint64_t connection_id = 0);
-  // Executes the remote reads that other nodes have sent to this leader.
-  void run_remote_reads();
   void complete_sent_request(SentRequest& request, ForwardedReply& reply);
   // Fails the waiters of `request`. A write fails with `write_refusal`, and a batch of reads with
   // `read_refusal`. An RPC counts as a read, except that it fails with `write_refusal` if that is
@@ -409,76 +368,8 @@ class RequestForwarder {
     InFlightTotals& in_flight = in_flight_totals_[position->second.group];
     in_flight = {in_flight.count - 1, in_flight.size_bytes - position->second.size_bytes};
     in_flight_write_ids_.erase(position->first);
+    if (!doubts_.empty()) doubts_.erase(position->first);
     return sent_requests_.extract(position);
-  }
-
-  // Returns the log index of the last unanswered write that node `up_to_id.from` has forwarded
-  // for `up_to_id.group`. Ignores writes with ids above `up_to_id.id`. Returns 0 if there is
-  // no such write.
-  [[nodiscard]] Index last_incoming_write_index(const IncomingRequestId& up_to_id) const {
-    for (auto position = incoming_writes_.upper_bound(up_to_id);
-         position != incoming_writes_.begin();) {
-      const auto& [key, incoming] = *--position;
-      if (key.from != up_to_id.from || key.group != up_to_id.group) break;
-      // Skip writes that wait for key locks: they have no log index yet.
-      if (incoming->index != Index{}) return incoming->index;
-    }
-    return {};
-  }
-  SendResult send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind,
-                        ForwardedReply reply) {
-    if (!rpc_kind) return host_.send_forwarding_message(to, std::move(reply));
-    return host_.send_rpc(
-        to, {rpc_kind == EncodedMessageKind::kRemoteRead ? EncodedMessageKind::kRemoteReply
-                                                         : EncodedMessageKind::kBackupReply,
-             protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
-  }
-  void send_refusal(NodeId to, std::optional<EncodedMessageKind> rpc_kind, std::uint64_t id,
-                    Refusal refusal) {
-    (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
-  }
-  // Sends `outcome` to the node that has forwarded the request `incoming`.
-  void reply_to_request(IncomingRequest& incoming, const Outcome& outcome) {
-    ForwardedReply reply;
-    reply.index = incoming.index;
-    reply.outcome = static_cast<std::uint32_t>(outcome.kind);
-    reply.integer = encode_integer_or_detail(outcome);
-    reply.reply = outcome.reply;
-    reply.was_slow = outcome.was_slow;
-    reply.called_commands = outcome.called_commands;
-    finish_incoming_request(incoming, std::move(reply));
-  }
-  void reply_to_request(IncomingRequest& incoming, Refusal refusal) {
-    ForwardedReply reply;
-    reply.refusal = static_cast<std::uint32_t>(refusal);
-    finish_incoming_request(incoming, std::move(reply));
-  }
-  // Replies with the index that the follower must apply before it serves the read. Also sends the
-  // commit index at once, so that the follower need not wait for the next heartbeat.
-  void reply_with_read_index(IncomingRequest& incoming) {
-    Replica& replica = *replicas_.at(incoming.group);
-    ForwardedReply reply;
-    reply.index = replica.raft().last_applied();
-    replica.send_commit_index(incoming.from);
-    reply.time_ms = host_.leader_clock_ms(incoming.group);
-    finish_incoming_request(incoming, std::move(reply));
-  }
-  // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
-  void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
-    const IncomingRequestId request_key{incoming.from, incoming.group, incoming.id};
-    if (incoming.trace)
-      reply.spans =
-          raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
-    const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
-    if (incoming.is_running_remote_read)
-      std::erase(remote_read_queues_[{request_key.from, request_key.group}].running_reads,
-                 &incoming);
-    (incoming.is_read ? incoming_reads_ : incoming_writes_)
-        .erase(request_key);  // this deletes `incoming`
-    --incoming_request_counts_[{request_key.from, request_key.group}];
-    reply.id = request_key.id;
-    if (send_reply(request_key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
-    send_refusal(request_key.from, rpc_kind, request_key.id, Refusal::kReplyTooLarge);
   }
 
   std::map<GroupId, Replica*> replicas_;
@@ -493,6 +384,8 @@ class RequestForwarder {
   SentRequestMap sent_requests_;
   std::set<std::uint64_t> in_flight_write_ids_;  // ids of the writes in sent_requests_
   std::map<GroupId, InFlightTotals> in_flight_totals_;
+  std::map<std::uint64_t, Doubt> doubts_;  // by the id of the write
+  std::uint64_t interruption_count_ = 0;
   // The reads that were not sent to the leader yet. The map's key is the group, and whether the
   // reads must see a write that is still in flight.
   std::map<std::pair<GroupId, bool>, ReadBatch> unsent_read_batches_;
@@ -500,14 +393,7 @@ class RequestForwarder {
   std::map<GroupId, std::uint64_t> last_seen_leader_clock_ms_;
   std::map<GroupId, Index> last_answered_write_index_;
 
-  // The unanswered writes and reads that other nodes have forwarded to this node.
-  IncomingRequestMap incoming_writes_;
-  IncomingRequestMap incoming_reads_;
-  std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;
-  std::map<std::pair<NodeId, GroupId>, RemoteReadQueue> remote_read_queues_;
-  // Requests that wait for room in the log; empty queues are erased.
-  std::map<GroupId, std::deque<DelayedRequest>> delayed_requests_;
-  std::size_t delayed_request_bytes_ = 0;
+  LeaderService leader_service_{replicas_, clock_, reply_timeout_ms_, host_, raft_listener_};
 };
 
 // =================================================================================================
@@ -517,7 +403,8 @@ class RequestForwarder {
 // ---- The follower -------------------------------------------------------------------------------
 
 inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string operation,
-                                                     Waiter& waiter, OperationType operation_type) {
+                                                     Waiter& waiter, OperationType operation_type,
+                                                     bool has_origin) {
   const auto [leader, term, lacks_quorum] = leadership_of(group);
   const std::size_t size_bytes = operation.size();
   const auto refuse = [&](Refusal refusal) {
@@ -530,6 +417,9 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
     return refuse(Refusal::kBusy);
   const std::uint64_t id = ++last_request_id_;
   ForwardedRequest request{id, group, std::move(operation), 0, term};
+  if (const std::uint64_t previous_id = waiter.previous_forwarded_write_id();
+      in_flight_write_ids_.contains(previous_id))
+    request.after_write_id = previous_id;
   if (has_active_listener()) request.trace_threshold_us = lowest_trace_threshold_us({&waiter});
   switch (host_.send_forwarding_message(leader, std::move(request))) {
     case SendResult::kNotSent:
@@ -544,6 +434,12 @@ inline std::uint64_t RequestForwarder::forward_write(GroupId group, std::string 
   SentRequest& sent_request = track_sent_request(id, group, leader, term, size_bytes);
   sent_request.waiter = &waiter;
   sent_request.operation_type = operation_type;
+  sent_request.has_origin = has_origin;
+  sent_request.is_kept_by_replicas = host_.find_remote_leadership(group).has_value();
+  sent_request.earlier_commit_index =
+      std::max(last_answered_write_index(group), sent_request.is_kept_by_replicas
+                                                     ? host_.reported_commit_index(group)
+                                                     : raft_of(group).commit_index());
   return id;
 }
 
@@ -597,7 +493,7 @@ inline void RequestForwarder::receive(NodeId from, const EncodedMessage& message
       message.kind == EncodedMessageKind::kBackupRequest) {
     RpcRequest rpc;
     if (!protobuf::decode<proto::RpcRequest>(message.bytes, rpc)) return;
-    return serve_incoming_request(
+    return leader_service_.serve_incoming_request(
         from, {rpc.id, rpc.group, std::string(rpc.body), rpc.after_write_id, rpc.term},
         message.kind, rpc.connection_id);
   }
@@ -617,6 +513,7 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
         is_known_refusal ? static_cast<Refusal>(reply.refusal) : Refusal::kOutcomeUnknown;
     return fail_waiters(request, refusal, refusal_for_unknown_leader(request.group));
   }
+  if (request.queried_write_id != 0) return on_query_answered(request.queried_write_id, reply);
   if (request.waiter != nullptr) {
     if (reply.outcome > static_cast<std::uint32_t>(Outcome::Kind::kRetry)) {
       return request.waiter->on_failed(Refusal::kOutcomeUnknown);
@@ -626,6 +523,11 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow,
                     std::move(reply.called_commands)};
+    if (reply.carried_reply_bytes != 0 && reply.carried_reply_bytes <= outcome.reply.size()) {
+      outcome.carried_replies =
+          outcome.reply.substr(outcome.reply.size() - reply.carried_reply_bytes);
+      outcome.reply.resize(outcome.reply.size() - reply.carried_reply_bytes);
+    }
     decode_integer_or_detail(outcome, reply.integer, request.operation_type);
     return request.waiter->on_done(outcome);
   }
@@ -635,8 +537,11 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     std::uint64_t& latest_clock_ms = last_seen_leader_clock_ms_[request.group];
     latest_clock_ms = std::max(latest_clock_ms, reply.time_ms);
   }
-  for (Waiter* read_waiter : request.read_waiters)
-    replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
+  const bool is_busy = raft_of(request.group).last_applied() < reply.slow_entry_index;
+  for (Waiter* read_waiter : request.read_waiters) {
+    if (!is_busy || !read_waiter->try_read_on_leader())
+      replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
+  }
 }
 
 // Fails the requests in flight for which `should_fail` is true. Writes fail with `write_refusal`;
@@ -654,8 +559,6 @@ void RequestForwarder::fail_requests_if(Predicate should_fail, Refusal write_ref
       fail_waiters(extracted_request.mapped(), write_refusal,
                    is_timeout ? Refusal::kTimeout
                               : refusal_for_unknown_leader(extracted_request.mapped().group));
-      for (const auto& read : extracted_request.mapped().held_back_reads)
-        read.second->on_failed(Refusal::kNotLeader);
     }
     position = sent_requests_.upper_bound(id);
   }
@@ -674,11 +577,17 @@ inline void RequestForwarder::on_leadership_changed(GroupId group) {
     if (request.group != group || is_to_current_leader || request.is_leader_replaced) continue;
     request.is_leader_replaced = true;
     request.deadline_ms = std::min(request.deadline_ms, deadline_ms);
+    if (request.has_origin) begin_doubt(id, request);
   }
 }
 
 inline void RequestForwarder::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
+  leader_service_.recent_outcomes().tick(now_ms);
+  for (auto& [id, request] : sent_requests_) {
+    if (request.local_outcome && request.deadline_ms <= now_ms)
+      begin_doubt(id, request);  // only the reply is lost
+  }
   const auto make_overdue_predicate = [&](bool is_leader_replaced) {
     return [this, now_ms, is_leader_replaced](const SentRequest& request) {
       return request.is_leader_replaced == is_leader_replaced && request.deadline_ms <= now_ms &&
@@ -689,108 +598,72 @@ inline void RequestForwarder::tick() {
   fail_requests_if(make_overdue_predicate(false), Refusal::kTimeout);
 }
 
-// ---- The leader ---------------------------------------------------------------------------------
+// ---- Writes in doubt ----------------------------------------------------------------------------
 
-// Serves a forwarded request, or queues it while the log is full. A read that must see an earlier
-// write uses the same queue, so that the read can't overtake the write.
-inline void RequestForwarder::receive(NodeId from, const ForwardedRequest& request) {
-  const bool must_keep_order = !request.operation.empty() || request.after_write_id != 0;
-  const bool is_log_full =
-      replicas_.contains(request.group) && raft_of(request.group).log_is_full();
-  if (!must_keep_order || (!is_log_full && !delayed_requests_.contains(request.group)))
-    return serve_incoming_request(from, request, std::nullopt);
-  std::deque<DelayedRequest>& queue = delayed_requests_[request.group];
-  queue.push_back({from, request, clock_.now_ms() + reply_timeout_ms_ / 2});
-  delayed_request_bytes_ += queue.back().size_bytes();
+inline void RequestForwarder::keep_outcome(GroupId group, Index index, const Outcome& outcome) {
+  if (outcome.origin.node != raft_of(group).id())
+    return leader_service_.recent_outcomes().add(group, index, outcome, clock_.now_ms());
+  const auto write = sent_requests_.find(outcome.origin.request_id);
+  if (write != sent_requests_.end())
+    write->second.local_outcome = std::make_unique<AppliedOutcome>(AppliedOutcome{index, outcome});
 }
 
-inline void RequestForwarder::serve_delayed_requests() {
-  for (auto& [group, queue] : delayed_requests_) {
-    for (; !queue.empty(); queue.pop_front()) {
-      const DelayedRequest& oldest_request = queue.front();
-      const bool can_keep_waiting = clock_.now_ms() < oldest_request.deadline_ms &&
-                                    delayed_request_bytes_ <= kMaxDelayedRequestBytes &&
-                                    host_.accepts_forwarded_requests();
-      if (can_keep_waiting && raft_of(group).log_is_full()) break;
-      delayed_request_bytes_ -= oldest_request.size_bytes();
-      serve_incoming_request(oldest_request.from, oldest_request.request, std::nullopt);
-    }
-  }
-  std::erase_if(delayed_requests_, [](const auto& entry) { return entry.second.empty(); });
+inline void RequestForwarder::begin_doubt(std::uint64_t id, SentRequest& write) {
+  const std::uint64_t now_ms = clock_.now_ms();
+  doubts_.try_emplace(id,
+                      Doubt{now_ms + std::max(reply_timeout_ms_, slow_leader_timeout_ms_), now_ms});
+  write.deadline_ms = UINT64_MAX;
+  ++interruption_count_;
 }
 
-inline void RequestForwarder::serve_incoming_request(NodeId from, const ForwardedRequest& request,
-                                                     std::optional<EncodedMessageKind> rpc_kind,
-                                                     std::uint64_t connection_id) {
-  const IncomingRequestId request_key{from, request.group, request.id};
-  const bool is_read = request.operation.empty() || rpc_kind;
-  const bool is_backup_request = rpc_kind == EncodedMessageKind::kBackupRequest;
-  IncomingRequestMap& incoming_requests = is_read ? incoming_reads_ : incoming_writes_;
-  const bool is_in_current_term =
-      replicas_.contains(request.group) && request.term == raft_of(request.group).current_term();
-  const bool can_serve = (is_in_current_term || is_backup_request) &&
-                         host_.accepts_forwarded_requests() &&
-                         !incoming_requests.contains(request_key);
-  if (!can_serve) return send_refusal(from, rpc_kind, request.id, Refusal::kNotLeader);
-  std::size_t& request_count = incoming_request_counts_[{from, request.group}];
-  if (request_count >= kMaxPendingRequests)
-    return send_refusal(from, rpc_kind, request.id, Refusal::kBusy);
-  ++request_count;
-  IncomingRequest& incoming = *(incoming_requests[request_key] = std::make_unique<IncomingRequest>(
-                                    *this, from, request.id, request.group, is_read));
-  if (request.trace_threshold_us != 0 && raft_listener_ != nullptr) {
-    incoming.trace = raft_listener_->begin_forwarded_trace(request.trace_threshold_us);
+inline void RequestForwarder::resolve(std::uint64_t id, Doubt& doubt) {
+  const SentRequest& write = sent_requests_.at(id);
+  if (write.local_outcome) {
+    ForwardedReply reply =
+        LeaderService::make_reply(write.local_outcome->index, write.local_outcome->outcome);
+    return complete_sent_request(take_sent_request(sent_requests_.find(id)).mapped(), reply);
   }
-  if (!is_read) {
-    const Index index = host_.propose_forwarded_write(request.group, request.operation, incoming);
-    // The write is not found if it was already answered.
-    const auto found = incoming_writes_.find(request_key);
-    if (found != incoming_writes_.end()) found->second->index = index;
+  const raft::Raft& raft = raft_of(write.group);
+  const Index applied_index = raft.last_applied();
+  // A leader appends a forwarded write only in the term for which it was sent.
+  const bool is_past_write =
+      (raft.log().knows(applied_index) && raft.log().term_at(applied_index) > write.term) ||
+      (doubt.last_possible_index != Index{} && applied_index >= doubt.last_possible_index);
+  if (is_past_write) return end_as_missing(id, replicas_.at(write.group)->outcomes_known_after());
+
+  const Leadership leadership = leadership_of(write.group);
+  const std::uint64_t now_ms = clock_.now_ms();
+  if (leadership.leader != NodeId{}) doubt.had_leader_at_ms = now_ms;
+  const bool has_lost_replica =
+      !write.is_kept_by_replicas && host_.find_remote_leadership(write.group);
+  if (has_lost_replica || now_ms >= doubt.deadline_ms ||
+      now_ms >=
+          doubt.had_leader_at_ms + kElectionTimeoutsToWait * raft.config().election_timeout_max_ms)
+    return end_as_missing(id, Index{UINT64_MAX});
+  if (write.is_kept_by_replicas || leadership.term == write.term) send_query(id, doubt, leadership);
+}
+
+inline void RequestForwarder::send_query(std::uint64_t id, Doubt& doubt,
+                                         const Leadership& leadership) {
+  constexpr std::uint64_t kQueryIntervalMs = 50;
+  const GroupId group = sent_requests_.at(id).group;
+  if (leadership.leader == NodeId{} || raft_of(group).is_leader() ||
+      doubt.last_possible_index != Index{} || sent_requests_.contains(doubt.query_id) ||
+      clock_.now_ms() < doubt.next_query_at_ms)
     return;
-  }
-  incoming.rpc_kind = rpc_kind;
-  if (is_backup_request)
-    return host_.serve_rpc(*rpc_kind, request.group, request.operation, incoming);
-  incoming.body = request.operation;
-  incoming.client_connection_id = connection_id;
-  incoming.deadline_ms = clock_.now_ms() + reply_timeout_ms_;
-  Replica& replica = *replicas_.at(request.group);
-  const Index preceding_write_index =
-      request.after_write_id == 0
-          ? Index{}
-          : last_incoming_write_index({from, request.group, request.after_write_id});
-  if (replica.can_read_now(preceding_write_index)) return incoming.on_read_allowed();
-  replica.start_linearizable_read(preceding_write_index, incoming);
+  doubt.next_query_at_ms = clock_.now_ms() + kQueryIntervalMs;
+  doubt.query_id = ++last_request_id_;
+  const ForwardedRequest query{doubt.query_id, group, {}, id, leadership.term, 0, true};
+  if (host_.send_forwarding_message(leadership.leader, query) == SendResult::kQueued)
+    track_sent_request(query.id, group, leadership.leader, leadership.term).queried_write_id = id;
 }
 
-// Executes queued remote reads, a few at a time. Pauses while the send queue to the requesting node
-// is full. Otherwise unsent replies could exhaust memory: a reply may be a million times as large
-// as its request.
-inline void RequestForwarder::run_remote_reads() {
-  constexpr std::size_t kMaxRunningReads = 4;  // concurrent reads per requesting node and group
-  for (auto& [key, read_queue] : remote_read_queues_) {
-    for (std::size_t queue_index = 0; queue_index < read_queue.waiting_reads.size();) {
-      IncomingRequest& incoming = *read_queue.waiting_reads[queue_index];
-      if (read_queue.must_wait_for_running_read(incoming)) {
-        ++queue_index;
-        continue;
-      }
-      if (read_queue.running_reads.size() == kMaxRunningReads ||
-          !host_.has_room_for_reply(key.first))
-        break;
-      read_queue.waiting_reads.erase(read_queue.waiting_reads.begin() +
-                                     static_cast<std::ptrdiff_t>(queue_index));
-      incoming.is_running_remote_read = true;
-      read_queue.running_reads.push_back(&incoming);
-      clock_.now_ms() > incoming.deadline_ms
-          ? incoming.on_failed(Refusal::kTimeout)
-          : host_.serve_rpc(EncodedMessageKind::kRemoteRead, incoming.group,
-                            std::exchange(incoming.body, {}), incoming);
-    }
-  }
-  std::erase_if(remote_read_queues_, [](const auto& entry) {
-    return entry.second.waiting_reads.empty() && entry.second.running_reads.empty();
-  });
+inline void RequestForwarder::on_query_answered(std::uint64_t id, ForwardedReply& reply) {
+  const auto write = sent_requests_.find(id);
+  if (write == sent_requests_.end()) return;
+  if (!reply.lacks_outcome) return complete_sent_request(take_sent_request(write).mapped(), reply);
+  if (write->second.is_kept_by_replicas) return end_as_missing(id, reply.outcomes_known_after);
+  doubts_.at(id).last_possible_index = reply.index;
 }
 
 }  // namespace seshat

@@ -240,6 +240,9 @@ class Placement {
   }
   // Returns the usage statistics that the shard's leader last reported to this node.
   [[nodiscard]] ShardUsage reported_usage(GroupId shard) const { return shard_state(shard).usage; }
+  [[nodiscard]] Index reported_commit_index(GroupId shard) const {
+    return shard_state(shard).members_commit_position.index;
+  }
   // Returns whether the shard's leader sends `node` no entries, because its disk is low.
   [[nodiscard]] bool is_paused(GroupId shard, NodeId node) const {
     return contains_node(shard_state(shard).paused_nodes, node);

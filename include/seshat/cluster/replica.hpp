@@ -13,9 +13,8 @@
 // sends one message to each peer. New proposals can be held back for a few iterations, so that more
 // of them share a write.
 //
-// Guarantees: Every Waiter is called exactly once. Once a proposal is in the log, it can only end
-//             with on_done(), kTimeout or kOutcomeUnknown. Any other Refusal means that nothing was
-//             appended (docs/consistency.md, "Errors").
+// Guarantees: Every Waiter is called exactly once. After kTimeout or kOutcomeUnknown, a proposal may
+//             still commit. After any other Refusal, it never does (docs/consistency.md, "Errors").
 // Threads:    none inside; one owner makes every call, including those that report finished I/O.
 // Needs:      raft.hpp, format/records.hpp (GroupId). The daemon (node.hpp) and the simulator both
 //             drive it.
@@ -23,6 +22,7 @@
 #define SESHAT_CLUSTER_REPLICA_HPP
 
 #include <algorithm>
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -77,7 +77,8 @@ class Replica {
     if (has_disk_failed_) return false;
     const auto read_index = raft_.lease_read(dependencies_.clock.now_ms());
     return read_index &&
-           raft_.last_applied() >= std::max(*read_index, clamp_to_last_log_index(last_write_index));
+           raft_.last_applied() >=
+               std::max(without_slow_entry(*read_index), clamp_to_last_log_index(last_write_index));
   }
   // Starts a linearizable read on the leader. Calls waiter.on_read_allowed() once leadership is
   // confirmed, and the log is applied up to the read index and `last_write_index`. Otherwise calls
@@ -87,10 +88,29 @@ class Replica {
   // follower serves reads this way, after getting `index` from the leader.
   void notify_reader_when_applied(Index index, Waiter& waiter);
 
+  // Lets reads continue while this leader applies the slow entry at `index`. Until `executed_index`
+  // reaches it, nobody learns that it is committed, so nobody can see its effect. Timeouts are
+  // suspended for up to `duration_ms`.
+  void expect_slow_entry(Index index, const std::atomic<std::uint64_t>& executed_index,
+                         std::uint64_t duration_ms) {
+    slow_entry_ = {raft_.current_term(), index};
+    executed_index_ = &executed_index;
+    timeouts_resume_at_ms_ = dependencies_.clock.now_ms() + duration_ms + request_timeout_ms_;
+  }
+  [[nodiscard]] Index slow_entry_index() const { return slow_entry_.index; }
+
+  // Sets the callback for applied entries whose Outcome has an origin.
+  void set_origin_handler(std::function<void(Index, const Outcome&)> handler) {
+    on_outcome_with_origin_ = std::move(handler);
+  }
+  // Returns the index after which this process has applied each entry, without a snapshot.
+  [[nodiscard]] Index outcomes_known_after() const { return outcomes_known_after_; }
+
   // ---- events
   void tick() {
     raft_.tick(dependencies_.clock.now_ms());
     report_raft_state();
+    if (!deposed_proposals_.empty()) fail_overdue_deposed_proposals();
     fail_timed_out_requests();
   }
   // Passes a peer's message to Raft.
@@ -214,9 +234,14 @@ class Replica {
     return has_disk_failed_ ? std::nullopt : raft_.begin_drop(dependencies_.clock.now_ms());
   }
   // Fails all waiting requests. Call it when this node is stopping or was removed from the group.
-  void refuse_waiting_requests() { fail_all_waiting_requests(Refusal::kNotLeader); }
+  void refuse_waiting_requests() {
+    fail_deposed_proposals(Refusal::kOutcomeUnknown);
+    fail_all_waiting_requests(Refusal::kNotLeader);
+  }
   void on_snapshot_installed() {
     raft_.installed(dependencies_.clock.now_ms());
+    outcomes_known_after_ = raft_.last_applied();
+    fail_deposed_proposals(Refusal::kOutcomeUnknown);
     report_raft_state();
   }
 
@@ -227,6 +252,7 @@ class Replica {
   // not be called afterwards.
   void on_disk_failed() {
     has_disk_failed_ = true;
+    fail_deposed_proposals(Refusal::kOutcomeUnknown);
     fail_all_waiting_requests();
   }
 
@@ -251,7 +277,7 @@ class Replica {
     return {raft_.leader(), raft_.current_term(), lacks_quorum()};
   }
   [[nodiscard]] std::size_t pending_request_count() const {
-    return pending_proposals_.size() + pending_reads_.size();
+    return pending_proposals_.size() + deposed_proposals_.size() + pending_reads_.size();
   }
   [[nodiscard]] std::size_t pending_proposal_count() const { return pending_proposals_.size(); }
   // Returns how many proposals were refused or ended with an unknown outcome since the start.
@@ -329,6 +355,7 @@ class Replica {
   // Applies committed entries: synchronously if that is quick, and otherwise in the background.
   void apply(std::vector<raft::Entry> entries) {
     history_.on_committed(raft_.log().term_at(entries.front().index - 1), entries);
+    if (!deposed_proposals_.empty()) fail_replaced_proposals(entries);
     AwaitedEntries awaited_entries = awaited_entries_in(entries);
     if (const auto outcomes =
             dependencies_.applier.try_apply_now(group_, entries, awaited_entries)) {
@@ -338,7 +365,8 @@ class Replica {
   }
   // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
-    AwaitedEntries awaited_entries;
+    AwaitedEntries awaited_entries{.self = raft_.id()};
+    if (!deposed_proposals_.empty()) return awaited_entries;
     awaited_entries.first_index =
         pending_proposals_.empty() ? entries.back().index + 1 : pending_proposals_.front().index;
     for (const PendingProposal& proposal : pending_proposals_) {
@@ -363,6 +391,59 @@ class Replica {
     }
   }
   void fail_timed_out_requests();
+  // Returns `index`, or the index before a slow entry that must not be seen yet.
+  [[nodiscard]] Index without_slow_entry(Index index) const {
+    const bool is_hidden = slow_entry_.index > raft_.last_applied() &&
+                           slow_entry_.term == raft_.current_term() &&
+                           *executed_index_ < slow_entry_.index.value;
+    return is_hidden ? std::min(index, slow_entry_.index - 1) : index;
+  }
+
+  // ---- proposals that outlast this node's leadership (Waiter::waits_for_outcome)
+  // Removes and returns those for which `matches` is true.
+  template <class Matches>
+  [[nodiscard]] std::vector<PendingProposal> take_deposed_proposals(Matches matches) {
+    std::vector<PendingProposal> taken;
+    std::erase_if(deposed_proposals_, [&](const PendingProposal& proposal) {
+      if (matches(proposal)) taken.push_back(proposal);
+      return matches(proposal);
+    });
+    return taken;
+  }
+  void fail_deposed_proposals(Refusal refusal) {
+    for (const PendingProposal& proposal : std::exchange(deposed_proposals_, {}))
+      fail_proposal(*proposal.waiter, refusal);
+  }
+  // Fails those that can't commit any more, given these committed entries.
+  void fail_replaced_proposals(const std::vector<raft::Entry>& entries) {
+    const auto is_replaced = [&](const PendingProposal& proposal) {
+      if (proposal.index > entries.back().index) return entries.back().term > proposal.term;
+      return proposal.index >= entries.front().index &&
+             entries[proposal.index - entries.front().index].term != proposal.term;
+    };
+    for (const PendingProposal& proposal : take_deposed_proposals(is_replaced))
+      fail_proposal(*proposal.waiter, Refusal::kNotLeader);
+  }
+  void fail_overdue_deposed_proposals() {
+    const std::uint64_t now_ms = dependencies_.clock.now_ms();
+    const bool is_cut_off =
+        raft_.leader() == NodeId{} &&
+        now_ms > raft_.leaderless_since_ms() +
+                     kElectionTimeoutsToWait * raft_.config().election_timeout_max_ms;
+    const auto is_overdue = [&](const PendingProposal& proposal) {
+      return is_cut_off || now_ms >= std::max(proposal.deadline_ms, timeouts_resume_at_ms_);
+    };
+    for (const PendingProposal& proposal : take_deposed_proposals(is_overdue))
+      fail_proposal(*proposal.waiter, Refusal::kOutcomeUnknown);
+  }
+  void keep_proposals_that_wait() {
+    for (PendingProposal& proposal : pending_proposals_) {
+      if (proposal.waiter == nullptr || !proposal.waiter->waits_for_outcome()) continue;
+      deposed_proposals_.push_back(proposal);
+      proposal.waiter = nullptr;
+    }
+  }
+
   // Fails a proposal. The failure is counted in the statistics, unless the client is merely
   // redirected to the leader.
   void fail_proposal(Waiter& waiter, Refusal refusal) {
@@ -403,6 +484,14 @@ class Replica {
   std::map<std::uint64_t, PendingRead> pending_reads_;  // waiting reads, by id
   std::set<std::pair<Index, std::uint64_t>> reads_awaiting_apply_;  // (awaited index, read id)
   std::uint64_t next_read_id_ = 1;
+  std::vector<PendingProposal> deposed_proposals_;
+  std::function<void(Index, const Outcome&)> on_outcome_with_origin_;
+  Index outcomes_known_after_ = raft_.last_applied();
+  // See expect_slow_entry()
+  raft::Position slow_entry_;
+  const std::atomic<std::uint64_t>* executed_index_ = nullptr;
+  std::uint64_t timeouts_resume_at_ms_ = 0;
+
   bool has_disk_failed_ = false;
   std::uint64_t failed_proposal_count_ = 0;
   std::uint64_t leader_change_count_ = 0;
@@ -488,6 +577,16 @@ inline void Replica::on_applied(Index last_applied_index, const std::vector<Outc
   raft_.hand_out_again();  // log entries that were not applied return in the next Ready
   report_raft_state();
   const Index first_applied_index = last_applied_index + 1 - outcomes.size();
+  for (Index index = first_applied_index; const Outcome& outcome : outcomes) {
+    if (outcome.origin.node != NodeId{} && on_outcome_with_origin_)
+      on_outcome_with_origin_(index, outcome);
+    ++index;
+  }
+  const auto is_applied = [&](const PendingProposal& proposal) {
+    return proposal.index <= last_applied_index;
+  };
+  for (const PendingProposal& proposal : take_deposed_proposals(is_applied))
+    proposal.waiter->on_done(outcomes.at(proposal.index - first_applied_index));
   while (!pending_proposals_.empty() && pending_proposals_.front().index <= last_applied_index) {
     const PendingProposal proposal = pending_proposals_.front();
     pending_proposals_.pop_front();
@@ -508,6 +607,8 @@ inline void Replica::process_ready(bool should_hold_proposals) {
     report_raft_state();
     if (has_active_listener()) report_raft_output(ready);
     for (raft::Message& message : ready.messages) {
+      if (auto* append = std::get_if<raft::AppendEntries>(&message.body))
+        append->commit_index = without_slow_entry(append->commit_index);
       dependencies_.transport.send(group_, std::move(message));
     }
     if (ready.write) dependencies_.log_store.append(group_, std::move(*ready.write));
@@ -529,7 +630,7 @@ inline void Replica::on_read_index_result(const raft::ReadResult& result) {
   if (found == pending_reads_.end()) return;  // the read has timed out
   Waiter* waiter = found->second.waiter;
   if (result.ok) {
-    const Index index = std::max(result.index, found->second.last_write_index);
+    const Index index = std::max(without_slow_entry(result.index), found->second.last_write_index);
     if (has_active_listener()) {
       report_event(RequestEvent::Kind::kLeadershipConfirmed, *waiter, result.round);
       if (raft_.last_applied() < index) report_event(RequestEvent::Kind::kCatchUp, *waiter);
@@ -544,6 +645,11 @@ inline void Replica::on_read_index_result(const raft::ReadResult& result) {
 // timeout, and so also delays the timeouts of the proposals after it.
 inline void Replica::fail_timed_out_requests() {
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
+  if (now_ms < timeouts_resume_at_ms_) {
+    if (raft_.last_applied() >= slow_entry_.index)
+      timeouts_resume_at_ms_ = std::min(timeouts_resume_at_ms_, now_ms + request_timeout_ms_);
+    return;
+  }
   // Iterate by position, because a waiter may propose again, which invalidates iterators.
   for (std::size_t i = 0;
        i < pending_proposals_.size() && pending_proposals_[i].deadline_ms <= now_ms; ++i) {
@@ -572,6 +678,7 @@ inline void Replica::check_for_leadership_change() {
   }
   leader_at_last_check_ = raft_.leader();
   term_at_last_check_ = raft_.current_term();
+  if (was_leadership_lost) keep_proposals_that_wait();
   if (was_leadership_lost) fail_all_waiting_requests();
   if (has_leadership_changed && has_active_listener())
     report_event(RaftEvent::Kind::kLeaderChanged, {}, {});

@@ -77,6 +77,7 @@ struct Outcome {
     kChannelTooLarge = 5,
     kPatternTooSlow = 6,
     kReplyTooLarge = 7,
+    kKilled = 8,  // since 1.2: SCRIPT KILL has dropped the write
   };
 
   // Indicates that a multi-shard transaction was refused because an import has made the database
@@ -103,6 +104,8 @@ struct Outcome {
   std::string called_commands = {};  // the commands that a script called (kv/called_commands.hpp)
 
   Detail detail = {};
+  std::string carried_replies = {};  // see kv/carried_reads.hpp
+  WriteOrigin origin = {};           // set only if AwaitedEntries includes it
 
   // Returns `detail` if it holds a `Type`, or else a zero value.
   template <class Type>
@@ -149,7 +152,12 @@ struct AwaitedEntries {
   Index first_index = {};  // the first awaited entry
   // Indexes after `first_index` that need no reply; sorted.
   std::vector<Index> indexes_without_reply = {};
+  NodeId self = {};
 
+  // Returns whether this node may need the outcome of a forwarded write after a failover.
+  [[nodiscard]] bool includes(const WriteOrigin& origin) const {
+    return origin.node != NodeId{} && (origin.node == self || origin.unanswered_id_count != 0);
+  }
   [[nodiscard]] bool includes(Index index) const {
     return index >= first_index &&
            !std::binary_search(indexes_without_reply.begin(), indexes_without_reply.end(), index);
@@ -195,6 +203,11 @@ enum class Refusal : std::uint8_t {
   return refusal == Refusal::kOutcomeUnknown || refusal == Refusal::kTimeout;
 }
 
+// Returns whether a request that failed with `refusal` may have been executed nevertheless.
+[[nodiscard]] constexpr bool may_have_run(Refusal refusal) {
+  return is_outcome_unknown(refusal) || refusal == Refusal::kReplyTooLarge;
+}
+
 // Receives the result of one request. Exactly one of on_done(), on_read_allowed() and on_failed()
 // is called, once. The Waiter must live until that call. The call may come before propose() or
 // start_linearizable_read() returns. The callback may start new proposals and reads.
@@ -213,6 +226,14 @@ class Waiter {
   [[nodiscard]] virtual bool client_follows_redirects() const { return false; }
   // Returns whether a follower must forward this request, whatever client.on_follower says.
   [[nodiscard]] virtual bool must_be_forwarded() const { return false; }
+  // Returns whether a write should outlast its leader, until the log shows whether it has committed.
+  // If it has not, it fails with kNotLeader.
+  [[nodiscard]] virtual bool waits_for_outcome() const { return false; }
+  // Returns the request id of the connection's last forwarded write, or 0.
+  [[nodiscard]] virtual std::uint64_t previous_forwarded_write_id() const { return 0; }
+  // Offers a read to run on the leader, because the local replica is busy with a slow entry. If the
+  // result is true, the caller calls nothing else.
+  [[nodiscard]] virtual bool try_read_on_leader() { return false; }
   // Returns the id of the client's connection on this node, or 0 if there is none.
   [[nodiscard]] virtual std::uint64_t connection_id() const { return 0; }
   // Returns the trace of the request. Called only while a RaftListener is listening.
@@ -221,6 +242,17 @@ class Waiter {
  protected:
   ~Waiter() = default;
 };
+
+// Returns about how long an entry takes that uses `steps`, rounded down to seconds.
+[[nodiscard]] constexpr std::uint64_t slow_write_duration_ms(std::uint64_t steps) {
+  constexpr std::uint64_t kAssumedStepsPerSecond = 250'000'000;
+  return steps / kAssumedStepsPerSecond * 1000;
+}
+// Timeouts allow a slow write this multiple of its expected duration.
+inline constexpr std::uint64_t kSlowWriteTimeoutFactor = 4;
+
+// How long requests wait for a leader, in multiples of the longest election timeout.
+inline constexpr std::uint64_t kElectionTimeoutsToWait = 5;
 
 // The leader and term of a group, as far as one node knows.
 struct Leadership {

@@ -132,6 +132,7 @@ inline constexpr Choices<2> kReportedRoles = {"auto", "raft"};
 inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
 inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
+inline constexpr Choices<2> kPipelineOrders = {"per_shard", "strict"};
 inline constexpr Choices<3> kTlsClientAuthModes = {"no", "optional", "yes"};
 inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
@@ -339,6 +340,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "client.follower_reads", "reads on a follower after READONLY"),
     define_setting<&Config::Client::on_unknown_outcome, kUnknownOutcomePolicies>(
         "client.on_unknown_outcome", "what clients get if the leader dies before it answers"),
+    define_setting<&Config::Client::pipeline_order, kPipelineOrders>(
+        "client.pipeline_order", "whether pipelined requests to different shards keep their order"),
     define_setting<&Config::Client::master_names>("client.master_names",
                                                   "the masters that SENTINEL MASTERS lists"),
     define_optional_text<&Config::Client::requirepass>("client.requirepass",

@@ -47,6 +47,7 @@ struct Config {
   };
   enum class FollowerReadMode : std::uint8_t { kLinearizable, kStale, kOff };
   enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
+  enum class PipelineOrder : std::uint8_t { kPerShard, kStrict };
   enum class TlsClientAuthMode : std::uint8_t { kNo, kOptional, kYes };
   enum class SqlTlsMode : std::uint8_t { kNo, kOptional, kRequired };
   // The log level of one component. kDefault means that the setting log.level applies.
@@ -124,6 +125,7 @@ struct Config {
     ReportedRole role = ReportedRole::kAuto;
     FollowerReadMode follower_reads = FollowerReadMode::kLinearizable;
     UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
+    PipelineOrder pipeline_order = PipelineOrder::kPerShard;
     std::string master_names = "mymaster";  // comma-separated names for SENTINEL MASTERS
     std::string requirepass;                // empty: no password
     std::string acl_file;                   // file with ACL users of this node only; empty: none

@@ -190,6 +190,8 @@ enum class OperationType : std::uint8_t {
   kMoveStep = 22,       // a step in moving keys between shards; argument: a MoveStep
   kCommitStep = 23,     // a two-phase commit step; arguments: a CommitStep, then any commands
   kCommitScripts = 24,  // a kCommitStep that contains scripts
+  // Since 1.2: SCRIPT KILL. The leader answers it without a log entry (node/lock_queue.hpp).
+  kDropSlowWrites = 25,
 };
 
 // Returns the format version of an operation in a 1.0 cluster, or 0 if the type is unknown.
@@ -209,6 +211,7 @@ enum class OperationType : std::uint8_t {
     case OperationType::kOutbox:
     case OperationType::kMoveStep:
     case OperationType::kCommitStep:
+    case OperationType::kDropSlowWrites:
       return kCommandOperationVersion;
     case OperationType::kScripts:
     case OperationType::kOutboxScripts:
@@ -266,6 +269,24 @@ enum class DiskSpaceState : std::uint8_t {
   kFull = 2,     // no script may add data
 };
 
+// How many of Operation::max_steps an entry may use. Never renumber the values.
+enum class StepBudget : std::uint8_t {
+  kFull = 0,   // all
+  kSmall = 1,  // at most kDefaultMaxSteps. If it needs more, its outcome is kRetry with `was_slow`
+  kLarge = 2,  // all, but a leader has only one such entry at a time (node/lock_queue.hpp)
+};
+
+// Identifies a forwarded write, so that its node can learn the outcome after a failover.
+struct WriteOrigin {
+  NodeId node = {};
+  std::uint64_t request_id = 0;
+  // 0 if the node has a replica. Otherwise all replicas keep the outcomes of this many of the node's
+  // ids, up to `request_id` (cluster/forwarding/recent_outcomes.hpp).
+  std::uint64_t unanswered_id_count = 0;
+
+  friend bool operator==(const WriteOrigin&, const WriteOrigin&) = default;
+};
+
 // The content of a log entry. An operation carries its own time and limits, so its result never
 // depends on a node's clock or settings. The arguments are views of bytes that the caller owns.
 struct Operation {
@@ -297,8 +318,7 @@ struct Operation {
   // The keys that the operation's scripts may use.
   KeyScope scope = {};
   bool is_monitored = false;  // whether commands called by scripts are reported to MONITOR
-  // The next four fields are 0 in a cluster that has always had one shard
-  // (kv/shards/access_state.hpp).
+  // The next four fields are for kv/shards/access_state.hpp.
   std::uint64_t routing_epoch = 0;      // version of the shard map that routed the operation
   std::uint32_t connection_bucket = 0;  // identifies the client's connection; 0: none
   // Keeps pipelined writes in order. If the shard has refused an entry of the same connection at or
@@ -309,6 +329,11 @@ struct Operation {
   ClusterVersion cluster_version = {};  // the cluster version that the leader knew
   DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
   bool tracks_read_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
+  // The remaining fields were added in release 1.2.
+  StepBudget step_budget = {};
+  Index first_attempt_index = {};  // with kLarge: the entry that has run out of steps; 0: unknown
+  WriteOrigin origin = {};
+  std::vector<std::string_view> carried_reads = {};  // see kv/carried_reads.hpp
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -702,12 +727,15 @@ struct TraceSpan {
 struct ForwardedRequest {
   std::uint64_t id = 0;  // the sender's sequence number for the request; never 0
   GroupId group;
-  std::string operation;             // the encoded Operation to propose; empty for a read
-  std::uint64_t after_write_id = 0;  // for a read: id of the sender's last write that it must see
+  std::string operation;  // the encoded Operation to propose; empty for a read
+  // The id of an earlier write of the sender. A read must see it. Since 1.2, a write is refused if
+  // that write was refused.
+  std::uint64_t after_write_id = 0;
   Term term;  // the leader refuses the request unless this is its current term
   // The tracing threshold. If the request takes at least this long, the leader includes a trace in
   // its reply. 0 disables tracing.
   std::uint32_t trace_threshold_us = 0;
+  bool asks_for_outcome = false;  // since 1.2: asks what became of the write `after_write_id`
 
   friend bool operator==(const ForwardedRequest&, const ForwardedRequest&) = default;
 };
@@ -726,6 +754,13 @@ struct ForwardedReply {
   std::vector<TraceSpan> spans = {};  // the trace, if requested; parent spans come first
   bool was_slow = false;              // this write delayed other log entries
   std::string called_commands = {};   // the commands that scripts called (ScriptCallRecorder)
+  // The remaining fields were added in release 1.2.
+  std::uint64_t carried_reply_bytes = 0;  // the end of `reply` is Outcome::carried_replies
+  Index slow_entry_index = {};            // for a read: the last entry with StepBudget::kLarge
+  // For asks_for_outcome: the leader has not found the write. It can only be in the log up to `index`,
+  // and if replicas keep its outcome, only up to `outcomes_known_after`.
+  bool lacks_outcome = false;
+  Index outcomes_known_after = {};
 
   friend bool operator==(const ForwardedReply&, const ForwardedReply&) = default;
 };

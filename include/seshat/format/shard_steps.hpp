@@ -151,6 +151,9 @@ struct CommitStep {
   // Whether the transaction runs one command on all shards, as FLUSHALL does. If so, an error
   // in any shard aborts the transaction. Added in release 1.1.
   bool is_broadcast = false;
+  // Since 1.2: how much longer than usual a prepared shard waits for the decision.
+  std::uint64_t extra_timeout_ms = 0;
+  bool is_slow = false;  // since 1.2: its commands have StepBudget::kLarge
 
   // Returns whether this kind of step carries the transaction's commands for its shard.
   [[nodiscard]] bool has_commands() const {

@@ -370,10 +370,11 @@ enum class ReplyMergePolicy : std::uint8_t {
 // How a command's RESP2 reply differs from its RESP3 reply, beyond the standard type conversions.
 enum class Resp2Conversion : std::uint8_t {
   kStandard,
-  kFlatPairs,         // an array of pairs becomes a flat array
-  kMapsAsPairs,       // a map becomes an array of pairs; each null becomes a null array
-  kNullArrays,        // each null becomes a null array
-  kEndsWithNullArray  // if the reply ends with a null, that null becomes a null array
+  kFlatPairs,            // an array of pairs becomes a flat array
+  kMapsAsPairs,          // a map becomes an array of pairs; each null becomes a null array
+  kNullArrays,           // each null becomes a null array
+  kEndsWithNullArray,    // if the reply ends with a null, that null becomes a null array
+  kNullArrayWithOption,  // a null becomes a null array if the request has an optional argument
 };
 
 // Where a command's keys are among its arguments. A position of 0 means "none".

@@ -323,6 +323,7 @@ class Keyspace {
   // ---- For scripts
   [[nodiscard]] ScriptCompileTracker& script_compile_tracker() { return script_compile_tracker_; }
   void attach_observer(ScriptCallRecorder& recorder) { script_call_recorder_ = &recorder; }
+  void detach_script_call_recorder() { script_call_recorder_ = nullptr; }
   // Returns the recorder of a script's commands, or null if no client waits for this log entry.
   [[nodiscard]] ScriptCallRecorder* script_call_recorder() const { return script_call_recorder_; }
 

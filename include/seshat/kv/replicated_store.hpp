@@ -36,6 +36,7 @@ namespace seshat {
 struct WriteTicket {
   Index index;
   std::uint64_t forwarded_request_id = 0;
+  std::uint64_t channel = 0;  // see ReplicatedStore::write_channel()
 
   [[nodiscard]] bool was_refused() const { return index == Index{} && forwarded_request_id == 0; }
   friend bool operator==(const WriteTicket&, const WriteTicket&) = default;
@@ -136,6 +137,11 @@ class ReplicatedStore {
   // Timestamps and proposes the operation (see Replica::propose). A follower forwards it to the
   // leader instead.
   virtual WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) = 0;
+  // Returns an index that the group has committed, as high as this node knows.
+  [[nodiscard]] virtual Index known_commit_index(GroupId /*group*/) const { return {}; }
+  // Returns a number that changes with the group's term, and when a stream with writes in flight
+  // breaks. Writes keep their order only while it stays the same.
+  [[nodiscard]] virtual std::uint64_t write_channel(GroupId /*group*/) const { return 0; }
   // Proposes an operation that has keys in several shards (node/coordinator.hpp).
   virtual void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                                    Waiter& waiter) = 0;

@@ -44,6 +44,7 @@
 #include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/permissions.hpp"
+#include "seshat/kv/repeatable_read.hpp"
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script.hpp"
@@ -502,72 +503,6 @@ inline bool run_script_for_log_entry(const CommandToApply& invocation,
 
 // ---- Reads --------------------------------------------------------------------------------------
 
-// A map that returns the same value each time a script reads a row, even if the row changes in
-// between. The map keeps a copy of each row that was read. If the copies exceed kMaxReadSetBytes,
-// lookups return kNotInMemory. The script then runs again on a snapshot, which needs no copies.
-class RepeatableReadMap final : public OrderedMap {
- public:
-  explicit RepeatableReadMap(const ReadCall& call)
-      : base_map_(call.rows), is_base_map_snapshot_(call.reads_snapshot) {}
-
-  [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    if (is_base_map_snapshot_) return base_map_.get(key, value);
-    auto read_set_entry = read_set_.find(key);
-    if (read_set_entry != read_set_.end()) {
-      constexpr std::size_t kRereadBytesPerWorkUnit = 16;
-      const std::size_t size_bytes = read_set_entry->second ? read_set_entry->second->size() : 0;
-      if (!try_charge_work(size_bytes / kRereadBytesPerWorkUnit)) return Lookup::kNotInMemory;
-    } else {
-      const Lookup lookup = base_map_.get(key, value);
-      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      std::optional<std::string> value_copy;
-      if (lookup == Lookup::kFound) value_copy = value;
-      read_set_bytes_ += key.size() + value.size();
-      if (read_set_bytes_ > kMaxReadSetBytes) return Lookup::kNotInMemory;
-      read_set_entry = read_set_.emplace(std::string(key), std::move(value_copy)).first;
-    }
-    if (!read_set_entry->second) return Lookup::kAbsent;
-    value = *read_set_entry->second;
-    return Lookup::kFound;
-  }
-  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
-                                       const ScanVisitor& visit) const override {
-    return is_base_map_snapshot_ ? base_map_.scan_with_skips(from, to, visit)
-                                 : Lookup::kNotInMemory;
-  }
-  [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const override {
-    return base_map_.try_charge_work(work_units);
-  }
-
-  // Returns whether all rows read so far still have the same values.
-  [[nodiscard]] bool is_read_set_unchanged() const {
-    if (read_set_.size() < 2) return true;
-    std::vector<std::string> row_keys;
-    row_keys.reserve(read_set_.size());
-    for (const auto& [key, value] : read_set_) row_keys.push_back(key);
-    auto read_set_entry = read_set_.begin();
-    bool is_unchanged = true;
-    const Lookup lookup =
-        base_map_.get_many(row_keys, [&](Lookup row_lookup, std::string_view value) {
-          const std::optional<std::string>& earlier_value = (read_set_entry++)->second;
-          is_unchanged = earlier_value ? row_lookup == Lookup::kFound && value == *earlier_value
-                                       : row_lookup == Lookup::kAbsent;
-          return is_unchanged;
-        });
-    return is_unchanged && lookup == Lookup::kFound;
-  }
-
- private:
-  // The limit on the total size of the rows that are copied to make reads repeatable.
-  static constexpr std::size_t kMaxReadSetBytes = 16 << 20;
-
-  const OrderedMap& base_map_;
-  const bool is_base_map_snapshot_;
-  // The rows read so far, by key. nullopt means that the row was absent.
-  mutable std::map<std::string, std::optional<std::string>, std::less<>> read_set_;
-  mutable std::size_t read_set_bytes_ = 0;
-};
-
 // Executes redis.call() for a script that runs as a read.
 class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
@@ -660,7 +595,6 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   if (!lua.init_error().empty()) {
     return reply_with_error(reply, "ERR scripts can't run here: " + std::string(lua.init_error()));
   }
-  if (!is_read_only && lua.is_known_to_write(script)) return Lookup::kAbsent;
   script::Limits limits;
   limits.must_finish_quickly = call.budget.must_finish_quickly;
   limits.max_steps = limits.must_finish_quickly ? kMaxEventLoopLuaSteps
@@ -674,10 +608,10 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   const std::size_t reply_size_before_script = reply.size();
   const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
-  if (host.stop_reason() == Lookup::kAbsent) lua.mark_as_known_to_write(script);
   if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
   if (interpreter_stop_reason != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
+    if (!is_read_only_variant(call.args[0])) return Lookup::kAbsent;  // an entry has other limits
     if (interpreter_stop_reason == script::StopReason::kReplyTooLarge)
       return reply_with_error(reply,
                               std::string(kScriptStoppedErrorPrefix).append(kReplySizeLimitReason));

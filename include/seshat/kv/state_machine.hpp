@@ -37,6 +37,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
+#include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/keyspace.hpp"
@@ -114,6 +115,8 @@ class KeyValueStateMachine final : public StateMachine {
   // could compare a key's old expiry time with the new clock, and treat a live key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
+  // Returns the last entry that has been executed. It rises before the rows are visible.
+  [[nodiscard]] const std::atomic<std::uint64_t>& executed_index() const { return executed_index_; }
   // Returns whether this node has deleted the shard's keys because the replica moved to another
   // node. May be called only before any entry is applied.
   [[nodiscard]] bool is_replica_dropped() const { return state_.is_replica_dropped; }
@@ -160,6 +163,10 @@ class KeyValueStateMachine final : public StateMachine {
   static void add_entry_cost(Keyspace& keyspace, Outcome& outcome, const ApplyOptions& options,
                              BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
+  [[nodiscard]] Result<Outcome> apply_with_carried_reads(const EntryContext& context);
+  // Turns the exceeded limit of the last entry into kRetry, if another attempt may succeed.
+  void allow_retry(Outcome& outcome, const raft::Entry& entry, const ApplyOptions& options,
+                   Batch& batch);
   // Applies a SET without options.
   [[nodiscard]] Outcome apply_set(const Operation& operation, Keyspace& keyspace);
   [[nodiscard]] Outcome apply_delete(const Operation& operation, Keyspace& keyspace);
@@ -216,6 +223,7 @@ class KeyValueStateMachine final : public StateMachine {
   // Longest error reply, except from scripts.
   static constexpr std::size_t kMaxShortErrorBytes = 256;
   AppliedState state_;
+  std::uint64_t counted_reply_bytes_ = 0;  // of the last transaction; the same on all replicas
   // Buffers that are kept between entries to reuse their memory
   Operation decoded_operation_;
   std::string discarded_reply_buffer_;
@@ -224,6 +232,7 @@ class KeyValueStateMachine final : public StateMachine {
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
   // The cost of all entries applied since startup, in the unit of Budget::max_work_units.
   std::atomic<std::uint64_t> total_work_units_{0};
+  std::atomic<std::uint64_t> executed_index_{0};
   // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
   std::atomic<bool> may_have_expiring_keys_{false};
@@ -374,11 +383,32 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
   access_state_writer_.begin_batch();
   auto outcomes = detail::apply_entry_batch(batch, entries, state_, digest_tracker_,
                                             kAppliedStateRowKey, options, apply_and_count_work);
+  if (outcomes && outcomes->size() == 1 && outcomes->front().kind == Outcome::Kind::kLimitExceeded)
+    allow_retry(outcomes->front(), entries.front(), options, batch);
+  executed_index_ = state_.applied_index.value;
   outcomes ? database_storage_numbers_.begin_renumbering(state_.databases)
            : roll_back_lock_and_move_state();
   total_work_units_ += work_units;
   free_large_buffers();
   return outcomes;
+}
+
+inline void KeyValueStateMachine::allow_retry(Outcome& outcome, const raft::Entry& entry,
+                                              const ApplyOptions& options, Batch& batch) {
+  const Operation& operation = decoded_operation_;
+  const bool has_reads = !operation.carried_reads.empty();
+  const bool needs_more_steps = operation.step_budget == StepBudget::kSmall &&
+                                operation.max_steps > Operation::kDefaultMaxSteps &&
+                                outcome.detail_as<Outcome::Limit>() == Outcome::kOutOfSteps;
+  if (!has_reads && !needs_more_steps) return;
+  const bool is_awaited = options.awaited_entries.includes(entry.index) ||
+                          options.awaited_entries.includes(operation.origin);
+  outcome = {.kind = Outcome::Kind::kRetry,
+             .reply = std::string(is_awaited ? detail::entry_payload(entry) : ""),
+             .was_slow = !has_reads,
+             .detail = entry.index,
+             .origin = outcome.origin};
+  access_state_writer_.refuse_later_entries(operation, entry.index, batch);
 }
 
 // Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
@@ -454,11 +484,12 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   keyspace.attach_observer(key_access_times_);
   key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message);
   keyspace.attach_observer(key_event_collector_);
-  const bool is_reply_awaited = options.awaited_entries.includes(entry.index);
+  const bool is_origin_awaited = options.awaited_entries.includes(decoded_operation_.origin);
+  const bool is_reply_awaited = is_origin_awaited || options.awaited_entries.includes(entry.index);
   Result<Outcome> outcome =
       !has_stored_access_state || access_state_writer_.try_admit_entry(
                                       decoded_operation_, entry.index, keyspace.unbudgeted_rows())
-          ? apply_operation(
+          ? apply_with_carried_reads(
                 {decoded_operation_, keyspace, options, is_reply_awaited, cost.is_first_entry})
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_reply_awaited ? payload : ""),
@@ -470,6 +501,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
     return Error{"the disk failed"};
   }
   if (!outcome) return outcome;
+  if (is_origin_awaited) outcome->origin = decoded_operation_.origin;
   if (outcome->kind == Outcome::Kind::kLimitExceeded) {
     if (keyspace.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
     // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
@@ -501,8 +533,8 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& ou
   const std::uint64_t work_units =
       charged_work_units + keyspace.script_compile_tracker().uncharged_work_units;
   outcome.was_slow = charged_work_units > kSlowEntryWorkThreshold;
-  cost.size_bytes +=
-      outcome.reply.size() + outcome.called_commands.size() + keyspace.charged_memory_bytes();
+  cost.size_bytes += outcome.reply.size() + outcome.called_commands.size() +
+                     outcome.carried_replies.size() + keyspace.charged_memory_bytes();
   cost.work_units += work_units;
   const bool is_too_much_work =
       options.must_finish_quickly
@@ -521,7 +553,8 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
   Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
   // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
   const bool has_work_limit =
-      !is_set_or_delete(operation.type) && operation.type != OperationType::kRemoveExpired;
+      (!is_set_or_delete(operation.type) || !operation.carried_reads.empty()) &&
+      operation.type != OperationType::kRemoveExpired;
   if (has_work_limit && operation.cluster_version >= ClusterVersion::k1_1) {
     budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
     budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
@@ -530,12 +563,44 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
     budget.max_work_units = kSlowEntryWorkThreshold;
   } else if (has_work_limit) {
     constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
-    const std::uint64_t max_lua_steps =
+    std::uint64_t max_lua_steps =
         operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
+    if (operation.step_budget == StepBudget::kSmall)
+      max_lua_steps = std::min(max_lua_steps, Operation::kDefaultMaxSteps);
     budget.max_work_units = std::max(max_lua_steps * kWorkPerLuaInstruction,
                                      kMaxValueCopies * operation.max_value_size_bytes);
   }
   return budget;
+}
+
+inline Result<Outcome> KeyValueStateMachine::apply_with_carried_reads(const EntryContext& context) {
+  if (context.operation.carried_reads.empty()) return apply_operation(context);
+  Keyspace& keyspace = context.keyspace;
+  const auto initial_changes_hash = keyspace.changes_hash();
+  std::string carried_replies;
+  std::size_t total_reply_bytes = 0;
+  for (const std::string_view encoded_read : context.operation.carried_reads) {
+    Result<Operation> read = codec::decode_operation(encoded_read);
+    if (!read) return read.error();
+    read->max_transaction_size_bytes = carried_reads::kMaxReplyBytes;
+    read->max_memory_bytes = context.operation.max_memory_bytes;
+    const Result<Outcome> outcome =
+        apply_operation({*read, keyspace, context.options, context.is_reply_awaited});
+    if (!outcome) return outcome.error();
+    total_reply_bytes += counted_reply_bytes_;
+    if (outcome->kind != Outcome::Kind::kReply ||
+        total_reply_bytes > carried_reads::kMaxTotalReplyBytes ||
+        keyspace.changes_hash() != initial_changes_hash ||
+        key_event_collector_.has_published_message()) {
+      if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
+      return Outcome{Outcome::Kind::kLimitExceeded};
+    }
+    if (context.is_reply_awaited) carried_reads::append_outcome(carried_replies, *outcome);
+  }
+  keyspace.select(0);
+  Result<Outcome> outcome = apply_operation(context);
+  if (outcome) outcome->carried_replies = std::move(carried_replies);
+  return outcome;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& context) {
@@ -556,6 +621,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
       ScriptCallRecorder recorder(operation.is_monitored, operation.tracks_read_keys);
       if (is_reply_awaited) keyspace.attach_observer(recorder);
       Result<Outcome> outcome = run_transaction(context);
+      keyspace.detach_script_call_recorder();
       if (outcome) outcome->called_commands = recorder.encode_report();
       return outcome;
     }
@@ -569,6 +635,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
       if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
       return MoveStepApplier(keyspace, state_, access_state_writer_).apply(operation);
     case OperationType::kAdvanceClock:
+    case OperationType::kDropSlowWrites:
       return Outcome{};
     case OperationType::kRemoveExpired:
       return remove_expired_keys(operation, keyspace);
@@ -687,6 +754,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     return Outcome{.kind = Outcome::Kind::kLimitExceeded,
                    .detail = context.keyspace.exceeded_limit()};
   }
+  counted_reply_bytes_ = reply_bytes;
   if (key_event_collector_.has_published_message()) outcome.detail = context.keyspace.entry_index();
   return outcome;
 }

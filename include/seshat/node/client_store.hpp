@@ -49,8 +49,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         request_forwarder_(environment_.groups.replicas(), environment_.clock,
                            environment_.write_limits.forwarding_timeout_ms(), first_request_id,
                            *this, &raft_listener) {
-    request_forwarder_.set_slow_leader_timeout_ms(environment_.config.limits.request_timeout_secs *
-                                                  1000);
+    update_forwarding_timeouts();
+  }
+
+  // Call it when the WriteLimits have changed.
+  void update_forwarding_timeouts() {
+    const WriteLimits& limits = environment_.write_limits;
+    request_forwarder_.set_reply_timeout_ms(limits.forwarding_timeout_ms());
+    request_forwarder_.set_slow_leader_timeout_ms(
+        environment_.config.limits.request_timeout_secs * 1000 +
+        kSlowWriteTimeoutFactor * limits.slow_write_duration_ms());
   }
 
   [[nodiscard]] RequestForwarder& request_forwarder() { return request_forwarder_; }
@@ -63,7 +71,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t client_read_count() const { return client_read_count_; }
   [[nodiscard]] bool is_idle() const {
-    return shard_change_waiters_.empty() && transaction_coordinator_.is_idle();
+    return !request_forwarder_.has_writes_in_doubt() && shard_change_waiters_.empty() &&
+           transaction_coordinator_.is_idle();
   }
   void tick() {
     std::vector<TransactionCoordinator::ShardWithOpenTransactions> shards_with_open_transactions;
@@ -179,6 +188,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // internal write, for example to advance the expiry clock. Such a write is forwarded even if the
   // client normally gets a MOVED redirect.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
+    operation.origin = {};  // a retry still has that of its last attempt
     if (operation.type == OperationType::kScripts)
       operation.preceding_message = environment_.pubsub_relay.last_sent_message_id();
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation)) {
@@ -190,21 +200,36 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
         can_forward_to_leader(group) &&
         (is_write_triggered_by_read || should_forward_request(waiter))) {
+      const bool has_origin =
+          waiter.waits_for_outcome() && cluster_version() >= ClusterVersion::k1_2;
+      if (has_origin) operation.origin = request_forwarder_.next_write_origin(group);
       return {{},
               request_forwarder_.forward_write(group, codec::encode(operation), waiter,
-                                               operation.type)};
+                                               operation.type, has_origin),
+              write_channel(group)};
     }
     if (!placement().has_local_replica(group)) {
       waiter.on_failed(refusal_for_remote_group(group));
       return {};
     }
-    return {propose_locally(group, std::move(operation), waiter)};
+    return {propose_locally(group, std::move(operation), waiter), 0, write_channel(group)};
+  }
+  [[nodiscard]] Index known_commit_index(GroupId group) const override {
+    return placement().has_local_replica(group) ? environment_.groups[group].raft().commit_index()
+                                                : reported_commit_index(group);
+  }
+  [[nodiscard]] std::uint64_t write_channel(GroupId group) const override {
+    const Term term = placement().has_local_replica(group)
+                          ? environment_.groups[group].raft().current_term()
+                          : placement().find_remote_leadership(group)->term;
+    return term.value << 32 ^ request_forwarder_.interruption_count();
   }
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     Operation operation_within_limits = operation;
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation_within_limits))
       return waiter.on_failed(Refusal::kRequestTooLarge);
+    environment_.write_limits.attach_resource_limits(operation_within_limits);  // for its timeout
     // Postpone a retry while this node's shard map may be stale. With a stale map, each attempt
     // would lock keys in one shard and then be refused by another shard.
     const raft::Raft& system_raft = environment_.local_member.raft();
@@ -449,6 +474,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
   [[nodiscard]] std::optional<Leadership> find_remote_leadership(GroupId group) const override {
     return placement().find_remote_leadership(group);
+  }
+  [[nodiscard]] Index reported_commit_index(GroupId group) const override {
+    return placement().reported_commit_index(group);
   }
   RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(environment_.local_member.send(to, std::move(message)));

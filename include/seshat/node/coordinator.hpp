@@ -5,9 +5,9 @@
 // shard 5. The shard with the highest id stores the commit decision. It is the "decision shard"
 // (CommitStep::decision_shard), and the other shards are "participants".
 //
-//   state       shard  log entry                    if the entry is refused or its reply is lost
+//   state       shard  log entry                    if it is refused, or its outcome is unknown
 //   kPreparing  2      kPrepare: check, lock `a`    abort: send a kFinish that only unlocks `a`
-//   kDeciding   5      kCommit: set `b`, decide;    refused: abort. Lost: reply "timeout" or
+//   kDeciding   5      kCommit: set `b`, decide;    refused: abort. Unknown: reply "timeout" or
 //                      the client gets its reply    "outcome unknown", and send kAbort
 //   kEnded      2      kFinish: set and unlock `a`  retry for 2 s; then the shards take over.
 //               5      kForget: drop the decision   Until kFinish, `a` stays locked
@@ -20,7 +20,7 @@
 // (kv/shards/access_state.hpp), the client's WriteRequest waits and starts a new attempt
 // (server/requests.hpp). On the first attempt, only the kCommit entry may wait for locks in the
 // LockQueue. On later attempts, kPrepare entries may wait too. The client gets TRYAGAIN after
-// limits.request_timeout_secs. If a shard has no leader, a request of up to 1 MB is retried for a
+// limits.request_timeout_secs. If a shard has no leader, a request is retried for a
 // few seconds, and then gets CLUSTERDOWN. Other errors, such as NOQUORUM, are returned at once.
 //
 // The coordinator stores nothing. If it dies, its client loses the connection, and the outcome is
@@ -29,6 +29,8 @@
 // starts this recovery after 2 s. Its followers try after 3 s, in case the leader can't reach the
 // other shards. Recovery also starts if the coordinator is slow or cut off. While the decision
 // shard has no majority, `a` stays locked, even for GET.
+//
+// A large or slow transaction adds the time for its work to these 2 s (CommitStep::extra_timeout_ms).
 //
 // If the link between two nodes stays broken, new requests that need the link fail for about 5 s.
 // The two nodes then transfer the leadership of their shards to nodes that reach all others
@@ -168,6 +170,16 @@ class TransactionCoordinator {
       return locked_shards.size() == split_operation.parts_by_shard().size() -
                                          split_operation.parts_by_shard().count(decision_shard);
     }
+    // Returns the time that the shards may need to receive and run their parts.
+    [[nodiscard]] std::uint64_t extra_timeout_ms() const {
+      constexpr std::uint64_t kMinBytesPerMs = 2'000;
+      const Operation& operation = operation_without_arguments;
+      if (operation.step_budget == StepBudget::kFull) return 0;  // before version 1.2
+      if (operation.step_budget != StepBudget::kLarge)
+        return encoded_operation.size() / kMinBytesPerMs;
+      return encoded_operation.size() / kMinBytesPerMs + kTransactionTimeoutMs +
+             kSlowWriteTimeoutFactor * slow_write_duration_ms(operation.max_steps);
+    }
     // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
     [[nodiscard]] Waiter& end_and_get_waiter() {
       raft::require(std::exchange(phase, CommitPhase::kEnded) != CommitPhase::kEnded,
@@ -267,9 +279,10 @@ class TransactionCoordinator {
     };
     record_commit_step_ticket(
         attempt->decision_shard,
-        propose_shard_commands(*attempt, attempt->decision_shard,
-                               {.kind = Kind::kCommit, .other_shards = attempt->locked_shards},
-                               proposal_waiters_.create_waiter(on_commit_done, on_commit_failed)));
+        propose_shard_commands(
+            *attempt, attempt->decision_shard,
+            {.kind = Kind::kCommit, .other_shards = attempt->locked_shards},
+            proposal_waiters_.create_waiter(on_commit_done, on_commit_failed, true)));
   }
 
   // Tells all participants that the transaction has committed, and replies to the client. A
@@ -299,6 +312,8 @@ class TransactionCoordinator {
     const SplitTransaction::ShardPart& part = attempt.split_operation.parts_by_shard().at(shard);
     step.id = attempt.id;
     step.lock_priority = attempt.lock_priority;
+    step.extra_timeout_ms = attempt.extra_timeout_ms();
+    step.is_slow = attempt.operation_without_arguments.step_budget == StepBudget::kLarge;
     step.is_broadcast = attempt.split_operation.is_broadcast();
     step.only_if_keys_absent = attempt.split_operation.is_msetnx();
     std::vector<CommandInDatabase> commands;
@@ -313,11 +328,6 @@ class TransactionCoordinator {
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.may_wait_for_locks = operation.may_wait_for_locks || shard == attempt.decision_shard;
     return store_.propose(shard, std::move(operation), waiter);
-  }
-
-  // Returns whether a request that failed with `refusal` may have been executed nevertheless.
-  [[nodiscard]] static bool may_have_run(Refusal refusal) {
-    return is_outcome_unknown(refusal) || refusal == Refusal::kReplyTooLarge;
   }
 
   // Stores a shard's replies in its part of the transaction. Returns false if `outcome` has no
@@ -342,7 +352,8 @@ class TransactionCoordinator {
     last_transaction_timestamp_ = std::max(
         last_transaction_timestamp_,
         static_cast<std::uint64_t>(shard_outcome.detail_as<Outcome::AbortCutoffTimestamp>()));
-    return {Outcome::Kind::kRetry, 0, attempt.encoded_operation};
+    return {Outcome::Kind::kRetry, 0, attempt.encoded_operation,
+            shard_outcome.kind == Outcome::Kind::kRetry && shard_outcome.was_slow};
   }
 
   // Aborts the attempt: unlocks the participants, and passes `outcome` to the waiter. Runs again
@@ -445,23 +456,25 @@ class TransactionCoordinator {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto previous_timers = std::exchange(stall_timer_started_at_ms_, {});
     for (const ShardWithOpenTransactions& shard : shards) {
-      const auto try_restart_expired_timer = [&](TransactionId id) {
+      const auto try_restart_expired_timer = [&](TransactionId id, std::uint64_t extra_timeout_ms) {
         const auto found = previous_timers.find({shard.id, id});
         const std::uint64_t timer_started_at_ms =
             found == previous_timers.end() ? now_ms : found->second;
+        const std::uint64_t deadline_ms =
+            timer_started_at_ms + kTransactionTimeoutMs + extra_timeout_ms;
         const bool has_timed_out =
-            shard.is_leader ? now_ms >= timer_started_at_ms + kTransactionTimeoutMs
-                            : shard.is_caught_up &&
-                                  now_ms >= timer_started_at_ms + kTransactionTimeoutMs * 3 / 2;
+            shard.is_leader
+                ? now_ms >= deadline_ms
+                : shard.is_caught_up && now_ms >= deadline_ms + kTransactionTimeoutMs / 2;
         stall_timer_started_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : timer_started_at_ms;
         return has_timed_out;
       };
       for (const auto& transaction : shard.access_state->prepared_transactions) {
-        if (try_restart_expired_timer(transaction->step.id))
+        if (try_restart_expired_timer(transaction->step.id, transaction->step.extra_timeout_ms))
           resolve_in_doubt(transaction->step.id, transaction->step.decision_shard, {shard.id});
       }
       for (const auto& transaction : shard.access_state->committed_transactions) {
-        if (try_restart_expired_timer(transaction->step.id))
+        if (try_restart_expired_timer(transaction->step.id, 0))
           finish_participants(transaction->step.id, shard.id, transaction->step.other_shards,
                               [](GroupId) { return true; });
       }

@@ -69,9 +69,6 @@ class PendingElectionTracker {
   }
 
  private:
-  // How long requests wait for a leader, in multiples of the longest election timeout.
-  static constexpr std::uint64_t kElectionTimeoutsToWait = 5;
-
   [[nodiscard]] static std::uint64_t group_mask_bit(GroupId group) {
     return std::uint64_t{1} << group.value;
   }

@@ -10,6 +10,9 @@
 // other. Their waits can't form a cycle, because such a transaction never waits in one shard while
 // it holds locks in a higher-numbered one.
 //
+// Slow writes (StepBudget::kLarge) also wait here, while the log has an unapplied one. A write that
+// has waited for kMaxWaitMs returns to its node, which sends it again only if its client still waits.
+//
 // Invariants: 1. Each Waiter is called once: by this queue, or by the Replica after the append.
 //             2. Only a leader has queued operations.
 //
@@ -26,6 +29,7 @@
 #include <functional>
 #include <list>
 #include <string>
+#include <vector>
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/codec.hpp"
@@ -45,11 +49,31 @@ class LockQueue {
   [[nodiscard]] static bool is_required_for(const Operation& operation) {
     return operation.may_wait_for_locks || is_two_phase_commit_step(operation.type);
   }
-  [[nodiscard]] bool is_idle() const { return queue_.empty() && unapplied_lock_entries_.empty(); }
+  [[nodiscard]] bool is_idle() const {
+    return queue_.empty() && unapplied_lock_entries_.empty() && slow_entry_index_ == Index{};
+  }
+
+  // Fails the queued slow writes, and later those whose first attempt is in the log up to
+  // `last_index`. The outcome has the number of failed writes, and says whether one is running.
+  [[nodiscard]] Outcome drop_slow_writes(Index last_index) {
+    last_killed_index_ = last_index;
+    std::vector<Waiter*> waiters;
+    std::erase_if(queue_, [&](const QueuedOperation& queued) {
+      if (queued.is_slow) waiters.push_back(queued.waiter);
+      return queued.is_slow;
+    });
+    for (Waiter* waiter : waiters) waiter->on_done(killed_outcome());
+    return {Outcome::Kind::kInteger, std::ssize(waiters), {}, slow_entry_index_ != Index{}};
+  }
 
   // Appends the operation to the log, and returns its index. If its keys are locked or moving,
   // queues or refuses the operation instead, and returns 0.
   Index append_or_enqueue(Operation operation, Waiter& waiter) {
+    if (operation.first_attempt_index != Index{} &&
+        operation.first_attempt_index <= last_killed_index_) {
+      waiter.on_done(killed_outcome());
+      return {};
+    }
     const std::optional<MoveStep> move_step = decode_move_step(operation);
     QueuedOperation queued{
         move_step ? read_write_set_of(move_step->keys) : read_write_set_of(operation),
@@ -57,7 +81,8 @@ class LockQueue {
         move_step.has_value(),
         operation.routing_epoch,
         &waiter,
-        clock_.now_ms() + kMaxWaitMs};
+        clock_.now_ms() + kMaxWaitMs,
+        operation.step_budget == StepBudget::kLarge};
     const ShardAccessState::AccessDecision access_decision = check_key_access(queued, queue_.end());
     if (access_decision == ShardAccessState::AccessDecision::kAllowed)
       return append_to_log(std::move(operation), queued);
@@ -76,6 +101,10 @@ class LockQueue {
   // Appends the queued operations that can run now, and fails those that can't wait any longer.
   // Call it in each iteration of the event loop, unless is_idle().
   void recheck_queued_operations(bool is_leader, Index applied_index) {
+    if (slow_entry_index_ != Index{} && (!is_leader || slow_entry_index_ <= applied_index)) {
+      slow_entry_index_ = {};
+      have_locks_changed_ = true;
+    }
     if (!is_leader) {
       unapplied_lock_entries_.clear();
       for (QueuedOperation& queued : std::exchange(queue_, {}))
@@ -105,6 +134,7 @@ class LockQueue {
     std::uint64_t routing_epoch;
     Waiter* waiter;
     std::uint64_t deadline_ms;
+    bool is_slow;
     std::string encoded_operation = {};
     // The operation waits for a lock, rather than for keys to move between shards.
     bool waits_for_lock = false;
@@ -133,6 +163,8 @@ class LockQueue {
         queued.commit_step->is_broadcast)
       return ShardAccessState::AccessDecision::kReroute;
     if (access_decision != ShardAccessState::AccessDecision::kAllowed) return access_decision;
+    if (queued.is_slow && slow_entry_index_ != Index{})
+      return ShardAccessState::AccessDecision::kWait;
     bool is_blocked_by_higher_priority = false;
     const auto record_if_conflicting = [&](const ReadWriteSet& read_write_set,
                                            const CommitStep* other_step) {
@@ -178,7 +210,15 @@ class LockQueue {
   // Appends the operation to the Raft log, and returns the entry's index. Returns 0 if the
   // operation was refused. An entry that takes or releases locks is remembered until it is applied.
   Index append_to_log(Operation operation, QueuedOperation& queued) {
+    // kFinish runs the prepared commands again. It must not wait, but it is as slow as they were.
+    if (queued.commit_step && queued.commit_step->is_committed) {
+      const OpenTransaction* prepared = ShardAccessState::find_transaction(
+          access_state_.current()->prepared_transactions, queued.commit_step->id);
+      queued.is_slow = prepared != nullptr && prepared->step.is_slow;
+      if (queued.is_slow) operation.step_budget = StepBudget::kLarge;
+    }
     const Index index = append_to_log_(std::move(operation), queued.take_waiter());
+    if (queued.is_slow && index != Index{}) slow_entry_index_ = index;
     if (index == Index{} || !queued.commit_step ||
         queued.commit_step->kind > CommitStep::Kind::kFinish)
       return index;
@@ -187,6 +227,9 @@ class LockQueue {
     unapplied_lock_entries_.push_back(
         {*queued.commit_step, index, std::move(queued.read_write_set)});
     return index;
+  }
+  [[nodiscard]] static Outcome killed_outcome() {
+    return {.kind = Outcome::Kind::kLimitExceeded, .detail = Outcome::kKilled};
   }
   // Replies kRetry without running the operation.
   static void reply_with_retry(QueuedOperation& queued) {
@@ -217,6 +260,8 @@ class LockQueue {
   const Clock& clock_;
   const AppendToLog append_to_log_;
   Queue queue_;
+  Index slow_entry_index_;  // 0 unless a slow write is in the log, and not applied
+  Index last_killed_index_;
   std::deque<OpenTransaction> unapplied_lock_entries_;  // entries that lock or unlock keys
   // The version of `access_state_` that this queue saw last. It is used to detect changes.
   std::uint64_t last_access_state_version_ = 0;

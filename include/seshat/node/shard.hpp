@@ -335,6 +335,10 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
     waiter.on_failed(Refusal::kNotLeader);
     return {};
   }
+  if (operation.type == OperationType::kDropSlowWrites && raft().is_leader()) {
+    waiter.on_done(lock_queue_.drop_slow_writes(raft().log().last_index()));
+    return {};
+  }
   if (LockQueue::is_required_for(operation) && raft().is_leader())
     return lock_queue_.append_or_enqueue(std::move(operation), waiter);
   return stamp_and_propose(std::move(operation), waiter);
@@ -344,7 +348,12 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
   // Only the leader sets the timestamp. On a follower, propose() refuses the operation.
   if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
-  return replica_->propose(codec::encode(operation), waiter);
+  const Index index = replica_->propose(codec::encode(operation), waiter);
+  if (operation.step_budget == StepBudget::kLarge && index != Index{})
+    replica_->expect_slow_entry(
+        index, state_machine_.executed_index(),
+        kSlowWriteTimeoutFactor * slow_write_duration_ms(operation.max_steps));
+  return index;
 }
 
 // ---- Clients that cache values ------------------------------------------------------------------

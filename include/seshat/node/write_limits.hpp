@@ -38,9 +38,11 @@ class WriteLimits {
   // Returns the timeout of a forwarded request. The timeout is long, because the request may have
   // to wait for the slowest write.
   [[nodiscard]] std::uint64_t forwarding_timeout_ms() const {
-    constexpr std::uint64_t kAssumedLuaStepsPerSecond = 250'000'000;
-    return 1000 * (configured_limits_.raft_rpc_timeout_secs +
-                   configured_limits_.max_steps_per_write / kAssumedLuaStepsPerSecond);
+    return 1000 * configured_limits_.raft_rpc_timeout_secs + slow_write_duration_ms();
+  }
+  // Returns about how long a write takes that uses all its steps, rounded down to seconds.
+  [[nodiscard]] std::uint64_t slow_write_duration_ms() const {
+    return seshat::slow_write_duration_ms(configured_limits_.max_steps_per_write);
   }
 
   // Checks `operation` against the size limits of all nodes. Other nodes may have lower limits than
@@ -76,7 +78,7 @@ class WriteLimits {
   // proposes. Uses the lowest memory limit of all nodes, because every node must apply the
   // operation.
   void attach_resource_limits(Operation& operation) const {
-    if (is_set_or_delete(operation.type)) return;
+    if (is_set_or_delete(operation.type) && operation.carried_reads.empty()) return;
     const std::uint64_t cpu_limit_steps = configured_limits_.max_steps_per_write;
     // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
     // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).

@@ -137,21 +137,6 @@ class Interpreter {
     return script_cache_.contains(cache_key({sha1, {}}));
   }
 
-  // Marks a cached script or function as one that writes. The caller can then skip its usual first
-  // attempt, which runs the script as a read. The mark is lost when the script is evicted from the
-  // cache.
-  void mark_as_known_to_write(const ScriptCall& script) {
-    const auto cached = script_cache_.find(cache_key(script));
-    if (cached != script_cache_.end())
-      cached->second.functions_known_to_write.emplace(script.function_name.value_or(""));
-  }
-  // Returns whether mark_as_known_to_write() has recorded a write by this script or function.
-  [[nodiscard]] bool is_known_to_write(const ScriptCall& script) const {
-    const auto cached = script_cache_.find(cache_key(script));
-    return cached != script_cache_.end() &&
-           cached->second.functions_known_to_write.contains(script.function_name.value_or(""));
-  }
-
  private:
   // A cache entry: an image of the interpreter's memory taken right after a script was compiled.
   struct CachedScript {
@@ -159,8 +144,6 @@ class Interpreter {
     // The value of `lru_clock_` when this entry was last used.
     std::uint64_t last_use_tick = 0;
     CompiledCodeInfo code_info = {};
-    // Names of the functions that have executed a write. "" stands for a plain script.
-    std::set<std::string, std::less<>> functions_known_to_write = {};
   };
 
   // Returns the key of `script` in the cache of compiled scripts. A script and a library get

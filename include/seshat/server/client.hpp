@@ -123,6 +123,7 @@ struct Client final : ClientSocket {
   // read could reallocate the buffer while the event loop uses it. The node then notices a
   // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
+    if (connection.has_possibly_slow_write() && unconsumed_input().empty()) return true;
     const bool io_thread_may_reallocate_input = tls && io_thread != nullptr;
     return connection.is_blocked() &&
            unconsumed_input().size() < (io_thread_may_reallocate_input ? 1 : kMaxDelayedInputBytes);
@@ -231,6 +232,7 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_memory_bytes =
       max_memory_per_write_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
+  limits.has_strict_pipeline_order = config.client.pipeline_order == Config::PipelineOrder::kStrict;
   limits.retry_timeout_ms = config.limits.request_timeout_secs * 1000;
   limits.database_count =
       std::min(static_cast<std::uint32_t>(config.client.databases), routing.database_count());

@@ -91,9 +91,17 @@ class Connection {
   // Returns whether process_input() has consumed every complete request. If not, call
   // process_input() again as soon as can_process_input() is true.
   [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
-  // Returns whether a blocking command such as BLPOP is pending. The server must keep reading from
-  // a blocked client in order to notice a disconnect.
-  [[nodiscard]] bool is_blocked() const { return in_flight_requests_.has_blocking_request(); }
+  // Returns whether a blocking command such as BLPOP, or a retry, is pending. The server must keep
+  // reading from a blocked client in order to notice a disconnect.
+  [[nodiscard]] bool is_blocked() const {
+    return in_flight_requests_.has_blocking_request() || in_flight_requests_.order.is_recovering();
+  }
+
+  // Returns whether a write is in flight that may turn out to be slow. It then matters whether the
+  // client is still there.
+  [[nodiscard]] bool has_possibly_slow_write() const {
+    return in_flight_requests_.slow_write_limiter.has_possibly_slow_write();
+  }
 
   // ---- Output
   // Returns the next replies to send, or an empty string if there are none.

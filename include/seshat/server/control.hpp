@@ -38,6 +38,7 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/access.hpp"
 #include "seshat/server/request_traces.hpp"
+#include "seshat/server/requests/script_history.hpp"
 #include "seshat/server/slow_log.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
@@ -121,6 +122,7 @@ class ServerControl {
   MonitorFeed monitor_feed;
   Subscriptions subscriptions;
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
+  ScriptHistory script_history;
   // Announces a new leader to Redis Sentinel clients.
   SwitchMasterAnnouncer switch_master_announcer;
   const Logger* client_event_logger = nullptr;  // logs exceeded limits and audited commands

@@ -62,9 +62,9 @@ class ReplyQueue {
   [[nodiscard]] std::size_t size() const { return added_count_ - answered_count_; }
   [[nodiscard]] const Reply& front() const { return *replies_.front(); }
   [[nodiscard]] Reply& back() { return *replies_.back(); }
-  template <class Visit>
-  void for_each(Visit visit) const {
-    for (const auto& reply : replies_) visit(*reply);
+  // Returns the reply that was added as number `position`, from 1. It must still be in the queue.
+  [[nodiscard]] Reply& at(std::uint64_t position) {
+    return *replies_[position - answered_count_ - 1];
   }
   // Returns the oldest reply for which `matches` is true, or null if there is none.
   template <class Matches>
@@ -99,9 +99,12 @@ class ReplyQueue {
   void complete(Reply& reply) {
     reply.is_complete = true;
     if (reply.is_suppressed) reply.reply.clear();
-    reserved_bytes_ += reply.reply.size() - std::exchange(reply.reserved_bytes, reply.reply.size());
+    reserve(reply, reply.reply.size());
     set_memory_usage(reply, reply.reply.capacity());
     move_ready_replies_to_output();
+  }
+  void reserve(Reply& reply, std::size_t size_bytes) {
+    reserved_bytes_ += size_bytes - std::exchange(reply.reserved_bytes, size_bytes);
   }
   void set_memory_usage(Reply& reply, std::size_t size_bytes) {
     reply_memory_bytes_ += size_bytes - std::exchange(reply.memory_bytes, size_bytes);
@@ -116,8 +119,9 @@ class ReplyQueue {
     shared_message_bytes_ += message->size();
     reply_blocking_messages_->trailing_messages.push_back(std::move(message));
   }
-  // Makes all further Pub/Sub messages wait for `reply`. `reply` must be last in the queue.
+  // Makes all further Pub/Sub messages wait for `reply`. They must not wait for a later one.
   void hold_messages_behind(Reply& reply) { reply_blocking_messages_ = &reply; }
+  [[nodiscard]] bool holds_messages() const { return reply_blocking_messages_ != nullptr; }
 
   // ---- Output
   // Returns the output buffer. While the queue is empty, a reply may be appended to this buffer

@@ -11,25 +11,13 @@
 //                        └── TransactionRequest  server/requests/transaction.hpp
 //                    BlockingRequest: server/requests/waiting.hpp
 //
-// The states of a request:
-//
-//   add() ──> kRunning ───────────────────────────────────────> finish(): its reply is complete
-//              │   ^ restart(): route it again, and run it         ^
-//              ├──>┼── kQueued: it has done nothing, and waits ────┤ its deadline has passed
-//              │   │     for a leader, for keys that are locked    │
-//              │   │     or moving, or for an earlier request      │
-//              ├──>┴── kBlocked: BLPOP has found no element ───────┤ its timeout
-//              └─────> kReplaced: its keys now span shards ────────┘ its MultiShardRequest ends
-//
-// Requests in kQueued wait in their connection's retry queue, in request order. No new request
-// starts until the queued ones are answered. When nothing else is in flight, the oldest queued
-// request restarts alone. Once that request is answered, the others restart together.
+// server/requests/order.hpp has the states of a request, and decides when it may start.
 //
 // Resharding can spread the keys of a request over several shards. The request then becomes
 // kReplaced, and a MultiShardRequest runs in its place. MSET needs no replacement, because its
 // WriteRequest can write to several shards itself.
 //
-// If the client disconnects, queued requests are dropped. A running write may still commit.
+// If the client disconnects, waiting requests are dropped. A running write may still commit.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_HPP
@@ -53,6 +41,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/called_commands.hpp"
+#include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -61,6 +50,7 @@
 #include "seshat/server/commands/acl.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/reply_queue.hpp"
+#include "seshat/server/requests/order.hpp"
 #include "seshat/server/requests/routing.hpp"
 #include "seshat/server/slow_log.hpp"
 #include "seshat/slots.hpp"
@@ -163,10 +153,7 @@ using ScriptTrackingEpoch = std::optional<std::uint64_t>;
 // Receives the reply of a sub-request of a multi-shard request (server/requests/multi_shard.hpp).
 class SubRequestReceiver {
  public:
-  [[nodiscard]] virtual Request& parent_request() const = 0;
-  // Returns whether the sub-request may wait in the connection's retry queue. If not, the
-  // sub-request is refused, and its parent request waits instead.
-  [[nodiscard]] virtual bool can_wait_for_retry() const { return false; }
+  [[nodiscard]] virtual Request& parent_request() = 0;
   // Receives the sub-request's reply. `refusal` is set if the sub-request was refused.
   virtual void on_reply(std::string reply, std::optional<Refusal> refusal) = 0;
 
@@ -174,20 +161,17 @@ class SubRequestReceiver {
   ~SubRequestReceiver() = default;
 };
 
-// The reason why a request waits in its connection's retry queue.
+// Why a request was refused, and waits for a retry.
 enum class RetryWaitReason : std::uint8_t {
   kLeader,            // no leader has accepted the request
   kKeyLockedOrMoved,  // a key is locked, or has moved to another shard (kv/shards/access_state.hpp)
-  kEarlierRequest,    // the request would overtake an earlier one
+  kSlowWrite,         // the write needs the large budget of steps
   kLogFull,           // the Raft log has no room for the retry of a write
 };
 
 // A request whose reply can't be sent yet, because that reply or an earlier one is incomplete.
-class Request : public Waiter, public QueuedReply {
+class Request : public Waiter, public OrderedRequest {
  public:
-  // See the state diagram at the top of this file.
-  enum class State : std::uint8_t { kRunning, kQueued, kBlocked, kReplaced };
-
   // Creates a request. `request_command` is null if the request executes nothing, and only carries
   // a reply that is already known.
   Request(InFlightRequests& connection_requests, const Command* request_command);
@@ -208,16 +192,24 @@ class Request : public Waiter, public QueuedReply {
   [[nodiscard]] std::uint64_t connection_id() const override;
   [[nodiscard]] TraceHandle trace_handle() const override;
 
-  // Returns whether the request was restarted while its connection had nothing else in flight.
-  [[nodiscard]] bool is_retried_alone() const { return is_retried_alone_; }
-  // Returns the time since the request first entered the retry queue, or 0 if it never has.
+  [[nodiscard]] bool waits_for_outcome() const override;
+  [[nodiscard]] std::uint64_t previous_forwarded_write_id() const override;
+  // Returns the time since the request was first refused, or 0 if it never was.
   [[nodiscard]] std::uint64_t retry_wait_ms() const;
-  // Returns the request's position in its connection's pipeline. A sub-request uses its parent's.
-  [[nodiscard]] std::uint64_t sequence_number() const {
-    return sub_request_receiver != nullptr
-               ? sub_request_receiver->parent_request().sequence_number()
-               : sequence_number_;
+
+  // ---- For RequestOrder
+  // Runs the request again, with the current shard map.
+  virtual void restart() {}
+  [[nodiscard]] bool can_follow_writes() const;
+
+  // ---- For reads that the log entry of a later write carries (kv/carried_reads.hpp)
+  [[nodiscard]] virtual std::string encode_carried_read() const { return {}; }
+  virtual void finish_carried_read(const Outcome& /*outcome*/) {}
+  // Returns whether `outcome` fits this request. An outcome from another node must be checked.
+  [[nodiscard]] virtual bool is_valid_outcome(const Outcome& outcome) const {
+    return kv::is_valid_outcome(outcome, false, 1);
   }
+
   // Releases the request's resources. InFlightRequests::finish() calls this function before
   // completing the reply.
   virtual void on_finish() {}
@@ -236,7 +228,6 @@ class Request : public Waiter, public QueuedReply {
 
   InFlightRequests& requests;
   const Command* command;
-  Route route;
   SubRequestReceiver* sub_request_receiver = nullptr;  // null unless this is a sub-request
   std::optional<Refusal> refusal_reason;               // nullopt unless the request was refused
   WriteTicket write_ticket;                            // identifies the request's log entry, if any
@@ -249,40 +240,33 @@ class Request : public Waiter, public QueuedReply {
   // request had no effect or that its outcome is unknown.
   void refuse(Refusal refusal);
 
+  // Lets the request wait for a retry, or refuses it if it can't wait any longer.
+  void retry_later_or_refuse(RetryWaitReason reason);
+  // Returns whether the request may start. If not, it waits, and restart() is called later.
+  [[nodiscard]] bool try_start();
+
  protected:
-  // Runs the request again, with the current shard map.
-  virtual void restart() {}
   // Updates `route` during restart(). If routing fails, finishes the request with an error and
   // returns false.
   [[nodiscard]] bool try_reroute(const RouteBuilder& route_builder);
   // Called after try_reroute() has given the request a new route.
   virtual void on_rerouted() {}
-  // Puts the request in the retry queue, or refuses the request if it can't wait any longer.
-  void retry_later_or_refuse(RetryWaitReason reason);
-  // Changes the request's state. Every transition must either enter or leave kRunning.
-  void set_state(State new_state) {
-    raft::require((state_ == State::kRunning) != (new_state == State::kRunning),
-                  "a request is in two states");
-    if (std::exchange(state_, new_state) == State::kBlocked) retry_wait_.reset();
-    is_retried_alone_ = false;
-  }
+  void set_state(State new_state);
+  // Returns whether the request should wait for a leader after `refusal`. kNoQuorum gets one retry,
+  // because a majority may be electing a leader right now.
+  [[nodiscard]] bool should_wait_for_leader(Refusal refusal) const;
 
  private:
   friend class InFlightRequests;
 
-  // Why and how long a request waits in the retry queue.
+  // Why and how long a request waits for a retry.
   struct RetryWait {
     RetryWaitReason reason;
     std::uint64_t first_queued_at_ms;  // when the request was first queued
     std::uint64_t deadline_ms;         // after this time, the request is not queued again
   };
 
-  State state_ = State::kRunning;
-  // Whether the request was restarted while its connection had nothing else in flight.
-  bool is_retried_alone_ = false;
-  bool delays_later_requests_ = false;     // later requests can't start until this one is answered
-  std::optional<RetryWait> retry_wait_;    // the current or most recent wait in the retry queue
-  std::uint64_t sequence_number_ = 0;      // position among the requests of the connection
+  std::optional<RetryWait> retry_wait_;    // the current or most recent wait for a retry
   std::size_t max_reply_value_count_ = 0;  // number of stored values that the reply may contain
 };
 
@@ -331,6 +315,7 @@ class SlowWriteLimiter {
     if (was_last_write_slow_) return in_flight_write_count_ == 0;
     return possibly_slow_write_count_ < possibly_slow_write_limit_ || !may_be_slow(command);
   }
+  [[nodiscard]] bool has_possibly_slow_write() const { return possibly_slow_write_count_ != 0; }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
     ++in_flight_write_count_;
@@ -368,6 +353,7 @@ class InFlightRequests {
         session(client_session),
         replies(reply_queue),
         routing(connection_host.store().routing_table()),
+        order(reply_queue, routing, connection_host.limits().has_strict_pipeline_order),
         value_size_estimate_(connection_host.limits().max_value_size_bytes) {}
   InFlightRequests(const InFlightRequests&) = delete;
   InFlightRequests& operator=(const InFlightRequests&) = delete;
@@ -447,46 +433,31 @@ class InFlightRequests {
     if (last_write_ticket(group) == ticket) last_write_tickets_.erase(group);
   }
 
-  // ---- The order of reads: in each shard, a connection executes one read at a time
-  // Returns whether `request`, a running read, follows another running read of the same shard.
-  [[nodiscard]] bool has_earlier_running_read(const Request& request) const;
+  // Returns a count that rises when a request may have seen newer data than the local replica has.
   [[nodiscard]] std::uint64_t leader_served_read_count(GroupId group) const {
     const auto found = leader_served_read_counts.find(group);
     return found == leader_served_read_counts.end() ? 0 : found->second;
   }
-  // Makes a read wait. Calls `resume` after some request has finished or entered the retry queue.
-  void add_waiting_read(std::function<void()> resume) {
-    waiting_read_callbacks_.push_back(std::move(resume));
-  }
 
-  // ---- The retry queue
+  // ---- Waiting
 
   // Queues `request` for a retry. The request must not have had any effect yet. Returns false if
   // the request may not wait any longer.
   [[nodiscard]] bool try_queue_for_retry(Request& request, RetryWaitReason reason);
-  // Schedules a retry of the queued requests. Call it when a request is no longer in flight.
-  void schedule_queued_retries() {
-    if (!retry_queue_.empty()) schedule_retry(std::nullopt);
-  }
-  // Returns whether the retry queue holds a request that the client sent before `request`.
-  [[nodiscard]] bool has_earlier_queued_request(const Request& request) const {
-    return !retry_queue_.empty() && retry_queue_.begin()->first < request.sequence_number();
+  // Starts the requests whose turn has come. Call it when a request no longer runs.
+  void start_waiting_requests() {
+    if (order.needs_retry()) return schedule_retry(std::nullopt);
+    order.advance();
   }
   // Keeps later requests from starting until `request` is answered.
-  void delay_later_requests(Request& request) {
-    if (!std::exchange(request.delays_later_requests_, true)) ++barrier_request_count_;
-  }
-  // Returns whether the next request must wait until all earlier requests are answered. It must
-  // wait after a call of delay_later_requests(). It must also wait after the shard map has changed,
-  // because its new route could let it overtake earlier requests.
-  [[nodiscard]] bool must_wait_for_earlier_requests() {
-    if (replies.empty()) in_flight_routing_epoch_ = routing.routing_epoch();
-    return barrier_request_count_ != 0 || in_flight_routing_epoch_ != routing.routing_epoch();
-  }
-  // Returns whether no earlier request is in flight.
-  [[nodiscard]] bool is_oldest_in_flight(const Request& request) const {
-    return request.is_retried_alone() ||
-           request.sequence_number() == replies.front().sequence_number_;
+  void delay_later_requests(Request& request) { order.delay_later_requests(request); }
+  // Returns whether a request of this size may share a log entry with its neighbors. A connection
+  // whose recent replies were large would only get the entry refused.
+  [[nodiscard]] bool can_share_entry(std::size_t size_bytes, std::size_t max_size_bytes) const {
+    return size_bytes <= max_size_bytes &&
+           estimated_value_bytes() <= carried_reads::kMaxReplyBytes &&
+           host.limits().max_request_size_bytes >= carried_reads::kMaxTotalReplyBytes &&
+           host.store().cluster_version() >= ClusterVersion::k1_2;
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/access_state.hpp).
@@ -535,11 +506,28 @@ class InFlightRequests {
     has_input_ended = true;
     if (blocking_request != nullptr) blocking_request->unblock_as_timed_out();
   }
-  // Handles a disconnect: drops the queued requests. Requests in flight finish without replies.
+  // Handles a disconnect: drops the waiting reads and writes. Other requests finish without replies.
   void on_disconnect() {
     is_disconnected = true;
-    while (!retry_queue_.empty()) finish(take_from_retry_queue(retry_queue_.begin()));
+    const Request* first_dropped = order.find([this](const Request& request) {
+      return order.is_waiting(request) && request.access != Request::Access::kMessage;
+    });
+    if (first_dropped != nullptr) drop_waiting_requests_from(*first_dropped);
     on_end_of_input();
+  }
+  // Ends the waiting requests from `first` on, without running them. The newest goes first, so that
+  // none gets its turn. Call it only if their replies are discarded.
+  void drop_waiting_requests_from(const Request& first) {
+    std::vector<Request*> dropped;
+    (void)order.find([&](Request& request) {
+      if (order.is_waiting(request) && !order.is_before(request, first))
+        dropped.push_back(&request);
+      return false;
+    });
+    for (; !dropped.empty(); dropped.pop_back()) {
+      dropped.back()->refusal_reason = Refusal::kRetry;
+      finish(*dropped.back());
+    }
   }
 
   // Records that the request has reached the processing phase `kind`, if the request is traced.
@@ -550,79 +538,43 @@ class InFlightRequests {
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view acl_rules_text() const {
     return session.permissions ? std::string_view(session.permissions->rules_text())
-                               : forwarded_acl_rules;
+                               : std::string_view();
   }
 
   ConnectionHost& host;
   Session& session;
   Replies& replies;
   const RoutingTable& routing;
-  // The number of running reads. Some requests may not start until it is 0 (see admission.hpp).
-  std::size_t running_read_count = 0;
-  // Running WATCH commands; also counted in running_read_count.
-  std::size_t running_watch_count = 0;
+  RequestOrder<Request> order;
   // For each shard, how many reads its leader has executed so far, remotely or through its log.
   std::map<GroupId, std::uint64_t> leader_served_read_counts;
-  // The number of requests in flight that affect later ones: transactions that change the session
-  // (with SELECT, for example), and changes of ACL users.
-  std::size_t pending_session_change_count = 0;
   SlowWriteLimiter slow_write_limiter;
-  std::string_view forwarded_acl_rules;  // the client's ACL rules, for a forwarded read
-  Request* blocking_request = nullptr;   // the request that is blocked on keys or may yet block
+  Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
   bool has_input_ended = false;
   bool is_disconnected = false;
 
  private:
-  using RetryQueue = std::map<std::uint64_t, Request*>;  // keyed by Request::sequence_number()
-
   // How long a request may wait for a leader. Time during an election does not count. The wait is
   // counted in retries: each one uses up kWaitChargedPerRetryMs, regardless of its real duration.
   static constexpr std::uint64_t kMaxLeaderWaitMs = 2'400;
   static constexpr std::uint64_t kWaitChargedPerRetryMs = 12;
 
   [[nodiscard]] std::optional<Route> route_or_reply_error(const RouteBuilder& route_builder);
-  // Takes the request at `queue_position` out of the retry queue, and marks it as running.
-  [[nodiscard]] Request& take_from_retry_queue(RetryQueue::iterator queue_position) {
-    Request& request = *retry_queue_.extract(queue_position).mapped();
-    request.set_state(Request::State::kRunning);
-    return request;
-  }
   // Schedules a retry of the queued requests. Without a `group`, the retry runs as soon as
   // possible. With a `group`, the retry waits for the next tick. A change of the group's leader,
   // locks or key ownership ends that wait early.
   void schedule_retry(std::optional<GroupId> group);
-  void retry_queued_requests();
-  void schedule_waiting_reads();
-  [[nodiscard]] bool has_running_request();
-  [[nodiscard]] bool defer_retry_if_electing();
-  // Refuses the queued writes that a later request of this connection has overtaken.
-  void refuse_overtaken_writes();
-  // Remembers that `request` was executed, so that an earlier write is not retried out of order.
-  void record_executed_request(const Request& request) {
-    if (&request == &replies.front()) return;  // the oldest request can't have overtaken another
-    std::uint64_t& last_sequence_number = last_executed_sequence_by_shard_[request.route.group];
-    last_sequence_number = std::max(last_sequence_number, request.sequence_number());
-  }
+  void retry_oldest_request();
+  [[nodiscard]] bool defer_retry_if_electing(Request& request);
+  // Returns the oldest request that waits for a leader although a later write has run, or null.
+  [[nodiscard]] Request* find_overtaken_request() const;
 
   // Set by mark_next_as_sub_request(), and consumed by the next add().
   SubRequestReceiver* next_sub_request_receiver_ = nullptr;
   std::map<GroupId, WriteTicket> last_write_tickets_;
-  // For each shard, the sequence number of the newest executed request. It is used to detect
-  // retries that would reorder writes.
-  std::map<GroupId, std::uint64_t> last_executed_sequence_by_shard_;
   ValueSizeEstimate value_size_estimate_;
-  // The requests that wait to be retried, in request order.
-  RetryQueue retry_queue_;
-  // The number of requests that must be answered before any later request may start.
-  std::size_t barrier_request_count_ = 0;
-  // Epoch of the shard map that routed the requests in flight.
-  std::uint64_t in_flight_routing_epoch_ = 0;
   std::uint64_t last_retry_at_ms_ = 0;
-  bool has_newly_queued_request_ = false;  // if set, the next retry runs only the oldest request
   bool is_retry_scheduled_ = false;
-  // The reads that wait for an earlier read. Each function continues one of them.
-  std::vector<std::function<void()>> waiting_read_callbacks_;
-  bool are_waiting_reads_scheduled_ = false;
   // Lets callbacks detect that this object was destroyed. They hold a weak_ptr to the token.
   std::shared_ptr<InFlightRequests*> lifetime_token_;
 };
@@ -632,13 +584,41 @@ class InFlightRequests {
 // =================================================================================================
 
 inline Request::Request(InFlightRequests& connection_requests, const Command* request_command)
-    : QueuedReply(connection_requests.session.protocol),
+    : OrderedRequest(connection_requests.session.protocol),
       requests(connection_requests),
       command(request_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
 inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
 inline std::uint64_t Request::connection_id() const { return requests.session.id; }
+inline bool Request::waits_for_outcome() const {
+  return access != Access::kRead && requests.should_forward(route);
+}
+inline std::uint64_t Request::previous_forwarded_write_id() const {
+  return requests.last_write_ticket(route.group).forwarded_request_id;
+}
+inline bool Request::can_follow_writes() const {
+  return requests.last_write_ticket(route.group).channel ==
+         requests.host.store().write_channel(route.group);
+}
+inline bool Request::should_wait_for_leader(Refusal refusal) const {
+  return requests.should_forward(route) &&
+         (refusal == Refusal::kNotLeader ||
+          (refusal == Refusal::kNoQuorum && access != Access::kNone && !is_retried_alone()));
+}
+inline void Request::set_state(State new_state) {
+  if (state() == State::kBlocked) retry_wait_.reset();
+  requests.order.set_state(*this, new_state);
+  // A retry waits until nothing runs.
+  if (new_state != State::kRunning && new_state != State::kRefused && requests.order.needs_retry())
+    requests.start_waiting_requests();
+}
+inline bool Request::try_start() {
+  if (requests.order.may_start(*this)) return true;
+  set_state(State::kWaiting);
+  return false;
+}
+
 // Returns the request's trace. The trace is stored in the session while RequestExecutor::execute()
 // runs, and in the request's timer afterwards.
 inline TraceHandle Request::trace_handle() const {
@@ -657,6 +637,8 @@ inline void Request::refuse(Refusal refusal) {
       (is_outcome_unknown(refusal) || must_reconnect) && session.closes_on_unknown_outcome;
   // Act as if the connection had broken before this reply. Earlier replies are still sent.
   if (must_close_connection) discards_remaining_output = session.close_after_reply = true;
+  requests.order.set_state(*this, State::kRunning);
+  if (must_close_connection || requests.is_disconnected) requests.drop_waiting_requests_from(*this);
   InFlightRequests& connection_requests = requests;
   connection_requests.finish(*this);
   if (must_close_connection) connection_requests.on_end_of_input();
@@ -670,7 +652,7 @@ RequestType& InFlightRequests::add(const Command* command, std::size_t reserved_
   RequestType& request = replies.add(
       std::make_unique<RequestType>(*this, command, std::forward<Arguments>(arguments)...),
       reserved_bytes + value_count * value_size_estimate_.bytes());
-  request.sequence_number_ = replies.added_count();
+  order.on_added(request);
   request.max_reply_value_count_ = value_count;
   request.is_suppressed = session.is_reply_suppressed();
   request.sub_request_receiver = std::exchange(next_sub_request_receiver_, nullptr);
@@ -678,16 +660,8 @@ RequestType& InFlightRequests::add(const Command* command, std::size_t reserved_
 }
 
 inline void InFlightRequests::finish(Request& request) {
-  raft::require(request.state_ != Request::State::kQueued, "a request has ended in the queue");
   request.on_finish();
-  if (request.delays_later_requests_) --barrier_request_count_;
-  schedule_waiting_reads();
-  schedule_queued_retries();
-  const bool was_routed_to_data_group =
-      request.command != nullptr && request.route.group != kSystemGroup;
-  if (was_routed_to_data_group && request.refusal_reason != Refusal::kNotLeader &&
-      request.refusal_reason != Refusal::kRetry)
-    record_executed_request(request);
+  order.on_finished(request);
   if (request.timer) {
     request.timer->stop_and_record_stats(host.control(), session, request.reply);
     if (request.timer->trace_handle) {
@@ -712,6 +686,7 @@ inline void InFlightRequests::finish(Request& request) {
   }
   replies.complete(request);
   host.schedule_connection(session.id);
+  if (order.has_waiting_requests()) start_waiting_requests();
 }
 
 template <class WriteReply>
@@ -754,23 +729,6 @@ inline bool InFlightRequests::check_lua_or_reply_error(OperationType type) {
 
 // ---- Waiting ------------------------------------------------------------------------------------
 
-inline bool InFlightRequests::has_earlier_running_read(const Request& request) const {
-  const Request* oldest_running_read = replies.find_first([&](const Request& other) {
-    return other.is_read() && other.route.group == request.route.group && !other.is_complete &&
-           other.state_ == Request::State::kRunning;
-  });
-  return oldest_running_read != &request;
-}
-
-// Lets the waiting reads try again. This object outlives the task, because they are in flight.
-inline void InFlightRequests::schedule_waiting_reads() {
-  if (waiting_read_callbacks_.empty() || std::exchange(are_waiting_reads_scheduled_, true)) return;
-  host.store().post([this] {
-    are_waiting_reads_scheduled_ = false;
-    for (const auto& resume : std::exchange(waiting_read_callbacks_, {})) resume();
-  });
-}
-
 inline std::uint64_t Request::retry_wait_ms() const {
   return retry_wait_ ? requests.host.control().now_ms() - retry_wait_->first_queued_at_ms : 0;
 }
@@ -779,6 +737,10 @@ inline void Request::retry_later_or_refuse(RetryWaitReason reason) {
   if (requests.try_queue_for_retry(*this, reason)) return;
   if (reason == RetryWaitReason::kLeader || requests.host.control().is_shutting_down)
     return refuse(Refusal::kNotLeader);
+  if (reason == RetryWaitReason::kSlowWrite) {
+    writer().error("TRYAGAIN other slow writes keep this shard busy; nothing was done");
+    return requests.finish(*this);
+  }
   const Refusal refusal = reason == RetryWaitReason::kLogFull ? Refusal::kLogFull : Refusal::kRetry;
   if (!try_stay_blocked(refusal)) refuse(refusal);
 }
@@ -798,8 +760,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
   // Don't queue a request while the node is stopping. A stopping node can't forward the retry to a
   // leader.
   if (host.control().is_shutting_down || is_disconnected ||
-      (request.sub_request_receiver != nullptr &&
-       !request.sub_request_receiver->can_wait_for_retry()))
+      request.access == Request::Access::kNone)
     return false;
   const std::uint64_t now_ms = host.control().now_ms();
   const std::optional<Request::RetryWait> previous_wait = request.retry_wait_;
@@ -814,15 +775,13 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
                                                                : now_ms + kMaxLeaderWaitMs);
   }
   if (now_ms >= deadline_ms) return false;
-  const bool would_immediate_retry_fail =
-      request.is_retried_alone() && request.route.routing_epoch == routing.routing_epoch();
+  const bool should_wait_for_tick =
+      reason == RetryWaitReason::kSlowWrite ||
+      (request.is_retried_alone() && request.route.routing_epoch == routing.routing_epoch());
   request.retry_wait_ = {reason, first_queued_at_ms, deadline_ms};
-  request.set_state(Request::State::kQueued);
-  retry_queue_[request.sequence_number()] = &request;
-  has_newly_queued_request_ = true;
-  delay_later_requests(request);
-  schedule_waiting_reads();
-  schedule_retry(would_immediate_retry_fail ? std::optional(request.route.group) : std::nullopt);
+  request.set_state(Request::State::kRefused);
+  host.schedule_connection(session.id);  // to notice a disconnect before a slow write begins
+  schedule_retry(should_wait_for_tick ? std::optional(request.route.group) : std::nullopt);
   return true;
 }
 
@@ -830,74 +789,59 @@ inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
   if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
   auto retry = [weak_requests = std::weak_ptr(lifetime_token_)] {
-    if (const auto requests = weak_requests.lock()) (*requests)->retry_queued_requests();
+    if (const auto requests = weak_requests.lock()) (*requests)->retry_oldest_request();
   };
   if (!group) return host.store().post(std::move(retry));
   host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(retry));
 }
 
-inline void InFlightRequests::retry_queued_requests() {
+inline void InFlightRequests::retry_oldest_request() {
   is_retry_scheduled_ = false;
-  if (retry_queue_.empty() || has_running_request()) return;
-  refuse_overtaken_writes();
-  if (retry_queue_.empty() || defer_retry_if_electing()) return;
+  if (!order.needs_retry()) return order.advance();
+  if (order.next_to_retry() == nullptr) return;
+  while (Request* overtaken = find_overtaken_request()) overtaken->refuse(Refusal::kNotLeader);
+  Request* const request = order.next_to_retry();
+  if (request == nullptr || defer_retry_if_electing(*request)) return;
   last_retry_at_ms_ = host.control().now_ms();
-  const bool retries_only_oldest = std::exchange(has_newly_queued_request_, false);
-  do {
-    Request& request = take_from_retry_queue(retry_queue_.begin());
-    request.is_retried_alone_ = retries_only_oldest;
-    request.restart();
-  } while (!retries_only_oldest && !has_newly_queued_request_ && !retry_queue_.empty());
+  order.retry_alone(*request);
 }
 
-// Returns whether a request that uses a shard or a key is still running. Ignores commands that have
-// blocked, such as BLPOP, because they may never end.
-inline bool InFlightRequests::has_running_request() {
-  bool is_any_running = false;
-  replies.for_each([&](const Request& other) {
-    if (other.is_complete || other.state_ != Request::State::kRunning || other.command == nullptr ||
-        other.has_ever_blocked())
-      return;
-    is_any_running =
-        is_any_running || other.route.group != kSystemGroup || other.command->accesses_keys();
+// A leader of release 1.1 may refuse one write and accept the next. So may any leader that has
+// dropped a frame. A retry would then change the order.
+inline Request* InFlightRequests::find_overtaken_request() const {
+  std::map<GroupId, const Request*> last_executed_writes;
+  (void)replies.find_first([&](const Request& other) {
+    const bool has_run =
+        other.is_complete && (!other.refusal_reason || may_have_run(*other.refusal_reason));
+    if (other.access == Request::Access::kWrite && (has_run || other.has_ever_blocked()))
+      last_executed_writes[other.route.group] = &other;
+    return false;
   });
-  return is_any_running;
+  return order.find([&](const Request& request) {
+    return request.state() == Request::State::kRefused &&
+           request.retry_wait_->reason == RetryWaitReason::kLeader &&
+           last_executed_writes.contains(request.route.group) &&
+           order.is_before(request, *last_executed_writes.at(request.route.group));
+  });
 }
 
-// Refuses the queued writes that a later request has overtaken. For example, a client pipelines
-// writes A and B. The old leader refuses A, and the new leader executes B. Retrying A would now
-// apply the writes in the wrong order.
-//
-// Only writes that wait for a leader can be overtaken. A shard that refuses a write because of a
-// locked or moved key also refuses the connection's later requests.
-inline void InFlightRequests::refuse_overtaken_writes() {
-  if (blocking_request != nullptr && blocking_request->has_ever_blocked())
-    record_executed_request(*blocking_request);
-  auto last_executed_by_shard = std::exchange(last_executed_sequence_by_shard_, {});
-  for (auto next = retry_queue_.begin(); next != retry_queue_.end();) {
-    const auto queue_position = next++;
-    const Request& request = *queue_position->second;
-    if (request.retry_wait_->reason == RetryWaitReason::kLeader && !request.is_read() &&
-        last_executed_by_shard[request.route.group] > request.sequence_number_)
-      take_from_retry_queue(queue_position).refuse(Refusal::kNotLeader);
-  }
-}
-
-inline bool InFlightRequests::defer_retry_if_electing() {
-  const Request& oldest_request = *retry_queue_.begin()->second;
+inline bool InFlightRequests::defer_retry_if_electing(Request& request) {
+  const auto waits_for_leader = [](const Request& other) {
+    return other.state() == Request::State::kRefused &&
+           other.retry_wait_->reason == RetryWaitReason::kLeader;
+  };
   const auto is_electing = [this](GroupId group) {
     return host.store().should_wait_for_election(group);
   };
-  if (oldest_request.retry_wait_->reason != RetryWaitReason::kLeader ||
-      !host.control().access.should_wait_for_leader ||
-      !oldest_request.route.any_group_matches(is_electing))
+  if (!waits_for_leader(request) || !host.control().access.should_wait_for_leader ||
+      !request.route.any_group_matches(is_electing))
     return false;
   const std::uint64_t deadline_ms = host.control().now_ms() + kMaxLeaderWaitMs;
-  for (const auto& [sequence_number, request] : retry_queue_) {
-    if (request->retry_wait_->reason == RetryWaitReason::kLeader)
-      request->retry_wait_->deadline_ms = deadline_ms;
-  }
-  schedule_retry(oldest_request.route.group);
+  (void)order.find([&](Request& other) {
+    if (waits_for_leader(other)) other.retry_wait_->deadline_ms = deadline_ms;
+    return false;
+  });
+  schedule_retry(request.route.group);
   return true;
 }
 

@@ -510,19 +510,22 @@ TEST_CASE("a node that can promise nothing more says so to all who wait", "[forw
   CHECK(three.here().pending_request_count() == 0);
 }
 
-TEST_CASE("a remote read does not overtake the write before it", "[forwarding]") {
+TEST_CASE("a write that its leader has reported as missing is refused if it still arrives",
+          "[forwarding]") {
   Three three;
-  CallbackWaiters waiters;
-  RequestForwarder& follower = three.forwarding(three.follower);
-  three.holds_wire = true;
-  const std::uint64_t id =
-      follower.forward_write(kFirstDataGroup, "write", waiters.create_waiter([](auto) {}));
-  follower.forward_read_to_leader(kFirstDataGroup, id, "read", waiters.create_waiter([](auto) {}));
-  three.run_for(100);
-  CHECK(three.remote_reads.empty());
-  three.holds_wire = false;
-  three.run_for(100);
-  CHECK(three.remote_reads.size() == 1);
+  Recorder waiter;
+  (void)three.here().forward_write(kFirstDataGroup, "x", waiter, OperationType::kCommand, true);
+  const auto late_packets = std::exchange(three.wire, {});
+  three.here().on_peer_down(NodeId{three.leader});
+  for (int step = 0; step < 2; ++step) {
+    CHECK(three.here().has_writes_in_doubt());
+    three.here().resolve_writes_in_doubt();
+    three.run_for(300);
+  }
+  CHECK(three.here().pending_request_count() == 0);
+  three.wire = late_packets;
+  three.run_for(300);
+  CHECK(three.group.at(three.leader).applied.empty());
 }
 
 TEST_CASE("a leader runs few remote reads at a time, and none while its replies wait",

@@ -451,11 +451,11 @@ TEST_CASE("WAIT continues after an earlier request was refused", "[access]") {
 TEST_CASE("EXEC waits for earlier reads, as a write does", "[access]") {
   Client client;
   client.db.has_lease = false;
-  CHECK(client.ask("GET k\r\nEXEC") == "");
-  CHECK_FALSE(client.connection.can_process_input());
+  CHECK(client.ask("GET k\r\nMULTI\r\nSET k v\r\nEXEC") == "");
+  CHECK(client.db.proposed.empty());
   client.db.read_next();
-  CHECK(client.connection.can_process_input());
-  CHECK(client.got() == "$-1\r\n-ERR EXEC without MULTI\r\n");
+  CHECK(client.db.proposed.size() == 1);
+  CHECK(client.got() == "$-1\r\n+OK\r\n+QUEUED\r\n");
 }
 
 TEST_CASE("WAIT has the errors of Redis", "[access]") {
@@ -584,8 +584,6 @@ TEST_CASE("each request is counted once, however it ends", "[access]") {
   CHECK_THAT(stats, ContainsSubstring("cmdstat_get:calls=1,"));  // the other waits for SET a
   CHECK_THAT(stats, !ContainsSubstring("cmdstat_set:calls=2"));
   client.db.fail_next(Refusal::kOutcomeUnknown);
-  client.db.applied[kFirstDataGroup] = client.db.last_index;
-  client.db.read_next();
   client.got();
   stats.clear();
   client.server().stats.append_command_stats(stats);

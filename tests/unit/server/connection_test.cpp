@@ -229,10 +229,8 @@ TEST_CASE("answers that come out of order leave in order", "[connection]") {
 TEST_CASE("a read waits for the connection's own writes", "[connection]") {
   Client client;
   client.send("SET k v\r\nGET k\r\n");
-  REQUIRE(client.db.reads.size() == 1);
-  CHECK(client.db.reads[0].after == client.db.proposed[0].index);
+  CHECK(client.got().empty());
   client.db.apply_next();
-  client.db.read_next();
   CHECK(client.got() == "+OK\r\n$1\r\nv\r\n");
   client.send("GET k\r\n");
   CHECK(client.got() == "$1\r\nv\r\n");
@@ -257,8 +255,29 @@ TEST_CASE("a write does not overtake the reads before it", "[connection]") {
   client.turn();
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next();
-  client.db.read_next();
   CHECK(client.got() == "$3\r\nold\r\n+OK\r\n$3\r\nnew\r\n");
+}
+
+TEST_CASE("a write carries the reads since the write before it", "[connection]") {
+  Client client;
+  client.send("SET k 1\r\nGET k\r\nSTRLEN k\r\nSET k 22\r\nGET k\r\n");
+  REQUIRE(client.db.proposed.size() == 2);
+  CHECK(client.db.proposed[1].carried_reads.size() == 2);
+  client.db.apply_next();
+  client.db.apply_next();
+  CHECK(client.got() == "+OK\r\n$1\r\n1\r\n:1\r\n+OK\r\n$2\r\n22\r\n");
+}
+
+TEST_CASE("if a write is refused, its carried reads run before its retry", "[connection]") {
+  Client client;
+  client.db.forwards_what_is_not_redirected = true;
+  client.send("SET k 1\r\nGET k\r\nSET k 2\r\n");
+  client.db.apply_next();
+  client.db.fail_next(Refusal::kNotLeader);
+  client.db.tick();
+  CHECK(client.got() == "+OK\r\n$1\r\n1\r\n");
+  REQUIRE(client.db.proposed.size() == 1);
+  CHECK(client.db.proposed[0].carried_reads.empty());
 }
 
 TEST_CASE("a command after a waiting write waits too, and runs once", "[connection]") {
@@ -267,12 +286,14 @@ TEST_CASE("a command after a waiting write waits too, and runs once", "[connecti
   client.send("GET k\r\nSET k v\r\nCLIENT SETNAME me\r\n");
   for (int i = 0; i < 3; ++i) client.turn();
   CHECK(client.connection.session().name.empty());
-  CHECK(client.host.fixed_server.stats.commands_processed == 1);
+  CHECK(client.host.fixed_server.stats.commands_processed == 2);
   client.db.read_next();
+  REQUIRE(client.db.proposed.size() == 1);
+  client.db.apply_next();
   client.turn();
   CHECK(client.connection.session().name == "me");
   CHECK(client.host.fixed_server.stats.commands_processed == 3);
-  CHECK(client.db.proposed.size() == 1);
+  CHECK(client.db.proposed.empty());
 }
 
 TEST_CASE("a reply is written in the protocol its request came in", "[connection]") {
@@ -332,11 +353,10 @@ TEST_CASE("a read that waits for an earlier read also waits for its retry", "[co
   client.send("GET k\r\n");
   client.db.fail_next_read(Refusal::kNotLeader);
   client.db.memory.set("k", "new");
-  for (int read = 0; read < 2; ++read) {
-    client.db.tick();
-    REQUIRE(client.db.reads.size() == 1);
-    client.db.read_next();
-  }
+  client.db.has_lease = false;
+  client.db.tick();
+  REQUIRE(client.db.reads.size() == 1);
+  client.db.read_next();
   CHECK(client.got() == "$3\r\nnew\r\n$3\r\nnew\r\n");
 }
 
@@ -436,10 +456,7 @@ TEST_CASE("a read waits for the later write, whatever became of the one before i
   client.send("SET k 1\r\nSET k 2\r\n");
   client.db.fail_next(Refusal::kOutcomeUnknown);
   client.send("GET k\r\n");
-  REQUIRE(client.db.reads.size() == 1);
-  CHECK(client.db.reads[0].after == client.db.proposed[0].index);
   client.db.apply_next();
-  client.db.read_next();
   CHECK(client.got() == "-REFUSED 7629 6\r\n+OK\r\n$1\r\n2\r\n");
 }
 
@@ -621,7 +638,7 @@ TEST_CASE("the first WATCH of an absent key has removals remembered", "[connecti
 
 TEST_CASE("a reply of a transaction may be larger than any request", "[connection]") {
   Client client;
-  client.send("MULTI\r\nGET k\r\nEXEC\r\n");
+  client.send("MULTI\r\nGETDEL k\r\nEXEC\r\n");
   const std::string value(9 << 20, 'v');
   client.db.apply_next(
       {Outcome::Kind::kReply, 0, "$" + std::to_string(value.size()) + "\r\n" + value + "\r\n"});
@@ -631,7 +648,7 @@ TEST_CASE("a reply of a transaction may be larger than any request", "[connectio
 TEST_CASE("a transaction is limited by what it uses, not by what it could use", "[connection]") {
   Client client;
   client.send("MULTI\r\n");
-  for (int i = 0; i < 10'000; ++i) client.send("GET k\r\n");
+  for (int i = 0; i < 10'000; ++i) client.send("GETDEL k\r\n");
   client.send("EXEC\r\n");
   CHECK(client.db.proposed.size() == 1);
   client.db.apply_next({Outcome::Kind::kLimitExceeded, 0, {}});
@@ -889,13 +906,9 @@ TEST_CASE("a read does not overtake a write that was refused during a handover",
   client.db.forwards_what_is_not_redirected = true;
   client.send("SET a 1\r\nGET a\r\n");
   client.db.fail_next(Refusal::kNotLeader);
-  client.db.read_next();
   client.db.tick();
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next();
-  client.db.tick();
-  REQUIRE(client.db.reads.size() == 1);
-  client.db.read_next();
   CHECK(client.got() == "+OK\r\n$1\r\n1\r\n");
 }
 
@@ -1198,16 +1211,14 @@ TEST_CASE("queued commands and watched keys count as memory until EXEC is done",
 }
 
 // Its bytes stay in the input: without this the server would read on, and on.
-TEST_CASE("while a write waits for reads, the client is not read from", "[connection]") {
+TEST_CASE("a write starts when all reads before it have ended, however they end", "[connection]") {
   Client client;
   client.db.has_lease = false;
   client.send("GET a\r\nGET b\r\nSET k v\r\n");
-  CHECK_FALSE(client.connection.can_process_input());
+  CHECK(client.db.proposed.empty());
   client.db.read_next();
-  CHECK_FALSE(client.connection.can_process_input());
+  CHECK(client.db.proposed.empty());
   client.db.fail_next_read(Refusal::kTimeout);
-  CHECK(client.connection.can_process_input());
-  client.turn();
   CHECK(client.db.proposed.size() == 1);
 }
 

@@ -488,7 +488,7 @@ inline void apply_fcall(WriteCall& call) {
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
 inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   using script_commands::reply_with_error;
-  const script_commands::RepeatableReadMap repeatable_read_rows(call);
+  const RepeatableReadMap repeatable_read_rows(call);
   FoundFunction function;
   const Lookup lookup = find_function(repeatable_read_rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
@@ -547,7 +547,7 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
      .access_scope = AccessScope::kEverything},
     {.name = "function|kill", .read = &script_commands::script_kill, .arity = 2,
      .flags = kNoScript | kNoMulti | kAllowBusy, .since = "7.0.0", .complexity = "O(1)",
-     .summary = "Always an error: functions end by themselves"},
+     .summary = "Drops the slow writes that have not begun"},
     {.name = "function|list", .read = &list, .arity = -2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Lists libraries and their functions",

@@ -250,8 +250,7 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// SCRIPT KILL always fails with NOTBUSY. Runaway scripts are stopped by an instruction limit
-// instead. Unlike a kill, the limit stops a script at the same point on every node.
+// SCRIPT KILL before the cluster version 1.2. See server/requests/script_kill.hpp.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;
@@ -272,7 +271,7 @@ inline constexpr auto kScriptSubcommands = with_default_docs_group("scripting", 
      .syntax = "[async@6.2.0: ASYNC | SYNC]", .access_scope = AccessScope::kEverything},
     {.name = "script|kill", .read = &script_kill, .arity = 2,
      .flags = kReadOnly | kNoScript | kNoMulti | kAllowBusy, .since = "2.6.0", .complexity = "O(1)",
-     .summary = "Always an error: scripts end by themselves"},
+     .summary = "Drops the slow writes that have not begun"},
     {.name = "script|load", .write = &script_load, .arity = 3,
      .flags = kWrite | kNoScript | kStale | kScripting, .since = "2.6.0",
      .complexity = "O(N) where N is the length of the script",

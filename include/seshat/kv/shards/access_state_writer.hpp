@@ -66,10 +66,15 @@ class AccessStateWriter {
         state_->check_access(read_write_set_of(operation), operation.routing_epoch) ==
             ShardAccessState::AccessDecision::kAllowed)
       return true;
-    if (operation.connection_bucket == 0) return false;
-    mutable_state().last_refused_index_by_bucket[connection_bucket] = index;
-    write_abort_and_refusal_row(rows);
+    refuse_later_entries(operation, index, rows);
     return false;
+  }
+  // Records that the entry at `index` was refused, so that the entries behind it are refused too.
+  void refuse_later_entries(const Operation& operation, Index index, Batch& rows) {
+    if (operation.connection_bucket == 0) return;
+    mutable_state().last_refused_index_by_bucket[operation.connection_bucket %
+                                                 ShardAccessState::kConnectionBucketCount] = index;
+    write_abort_and_refusal_row(rows);
   }
   void set_ownership(Ownership new_ownership, Batch& rows) {
     const Ownership& old_ownership = *state_->ownership;

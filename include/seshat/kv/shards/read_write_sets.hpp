@@ -122,7 +122,8 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
   if (args.empty()) return read_write_set;
   switch (operation.type) {
     case OperationType::kSet:
-      return {.keys = {lock_id_of(0, args[0])}, .may_write = true};
+      read_write_set = {.keys = {lock_id_of(0, args[0])}, .may_write = true};
+      break;
     case OperationType::kDelete:
       read_write_set.may_write = true;
       for (const std::string_view key : args) read_write_set.keys.push_back(lock_id_of(0, key));
@@ -148,6 +149,10 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
       break;
     default:
       break;
+  }
+  for (const std::string_view encoded_read : operation.carried_reads) {
+    if (const Result<Operation> read = codec::decode_operation(encoded_read))
+      read_write_set_detail::add_transaction_keys(read_write_set, read->arguments, read->scope);
   }
   std::ranges::sort(read_write_set.keys);
   return read_write_set;

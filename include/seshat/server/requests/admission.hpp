@@ -5,10 +5,10 @@
 //                                 ├─> kRefuse   refusal_reply() is an error or a HELP text
 //                                 └─> kWait     the request waits until must_wait() is false
 //
-// A write waits until earlier reads are served, so that those reads don't see its effect. Some
-// commands wait for all earlier replies, and writes that may be slow wait for each other. Requests
-// also wait during CLIENT PAUSE, during an election, and while the Raft log is full. The first
-// SUBSCRIBE on a node waits until the other nodes have started to forward their Pub/Sub messages.
+// Such a request stays in the connection's input. Some commands wait for all earlier replies, and
+// writes that may be slow wait for each other. Requests also wait during CLIENT PAUSE, during an
+// election, and while the Raft log is full. The first SUBSCRIBE on a node waits until the other
+// nodes have started to forward their Pub/Sub messages. order.hpp keeps admitted requests in order.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_ADMISSION_HPP
@@ -46,28 +46,24 @@ class AdmissionControl {
   enum class Decision : std::uint8_t { kRun, kRefuse, kWait };
   // Decides whether the request `args` runs now, is refused, or has to wait.
   [[nodiscard]] Decision decide_admission(Args args) {
+    // Even the checks must wait, because a pending ACL SETUSER may permit this request.
+    if (!requests_.order.accepts_requests()) {
+      delay_reason_ = DelayReason::kEarlierReplies;
+      return Decision::kWait;
+    }
     refusal_reply_.clear();
     resp::Writer reply(refusal_reply_, session_.protocol);
     admitted_command_ = lookup_and_validate_command(args, requests_.host.limits(), session_, reply);
     delay_reason_ = DelayReason::kNone;
     if (admitted_command_ != nullptr && session_.permissions != nullptr) {
-      if (requests_.pending_session_change_count > 0) {
-        // Delay the permission check, because a pending ACL SETUSER may permit this request.
-        delay_reason_ = DelayReason::kEarlierReplies;
-      } else if (must_wait_for_acl_users(*admitted_command_, args)) {
+      if (must_wait_for_acl_users(*admitted_command_, args)) {
         delay_reason_ = DelayReason::kPause;
       } else if (!authorize_or_write_error(*admitted_command_, args)) {
         admitted_command_ = nullptr;
       }
     }
-    if (admitted_command_ != nullptr && delay_reason_ == DelayReason::kNone) {
+    if (admitted_command_ != nullptr && delay_reason_ == DelayReason::kNone)
       delay_reason_ = find_delay_reason(*admitted_command_, args);
-      const bool may_publish = admitted_command_->has_flag(kPublishes) ||
-                               admitted_command_->has_flag(kScripting) ||
-                               admitted_command_->kind == CommandKind::kExec;
-      if (may_publish && delay_reason_ == DelayReason::kNone)
-        delay_reason_ = enforce_publish_order(*admitted_command_);
-    }
     if (is_paused() && server_.is_shutting_down) return refuse_while_stopping();
     if (delay_reason_ != DelayReason::kNone) return Decision::kWait;
     return admitted_command_ != nullptr ? Decision::kRun : Decision::kRefuse;
@@ -82,8 +78,6 @@ class AdmissionControl {
     switch (delay_reason_) {
       case DelayReason::kNone:
         return false;
-      case DelayReason::kEarlierReads:
-        return requests_.running_read_count > 0;
       case DelayReason::kEarlierReplies:
         return !requests_.replies.empty();
       case DelayReason::kSlowWrites:
@@ -100,13 +94,7 @@ class AdmissionControl {
 
  private:
   // The reason why the connection's next request is held back.
-  enum class DelayReason : std::uint8_t {
-    kNone,
-    kEarlierReads,
-    kEarlierReplies,
-    kSlowWrites,
-    kPause
-  };
+  enum class DelayReason : std::uint8_t { kNone, kEarlierReplies, kSlowWrites, kPause };
 
   // Refuses a paused request during shutdown. The node might exit before the pause ends, and the
   // client would then get no reply.
@@ -118,19 +106,8 @@ class AdmissionControl {
   }
   // Returns what the request must wait for before it may run, or kNone.
   [[nodiscard]] DelayReason find_delay_reason(const Command& command, Args args) const {
-    const bool must_wait_for_replies = requests_.must_wait_for_earlier_requests() ||
-                                       requests_.pending_session_change_count > 0 ||
-                                       requests_.has_blocking_request();
-    if (must_wait_for_replies) return DelayReason::kEarlierReplies;
     const bool may_write = command.is_write() || command.kind == CommandKind::kExec;
-    if (requests_.running_read_count > 0) {
-      // A read waits for an earlier WATCH. Otherwise a key could change between the read and the
-      // WATCH, and EXEC would not notice.
-      const bool follows_watch = command.is_read() && requests_.running_watch_count > 0;
-      if (may_write || command.has_flag(kClearsWatches) || follows_watch)
-        return DelayReason::kEarlierReads;
-    }
-    if (command.has_flag(kWaitsForEarlierReplies) && !requests_.replies.empty())
+    if (!requests_.replies.empty() && must_follow_earlier_replies(command))
       return DelayReason::kEarlierReplies;
     if (may_write && !requests_.slow_write_limiter.can_start(command) &&
         !session_.should_queue(command)) {
@@ -141,7 +118,8 @@ class AdmissionControl {
          access_control_.is_command_paused(is_subject_to_write_pause(command))) ||
         ((may_write || access_control_.should_wait_for_leader) &&
          must_wait_for_raft_group(command, args, may_write)) ||
-        ((command.has_flag(kScripting) || session_.transaction.is_in_multi()) &&
+        ((command.has_flag(kScripting) || session_.transaction.is_in_multi() ||
+          (may_write && is_forwarded())) &&
          store_.should_wait_for_upgrade()) ||
         (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
         (adds_subscription(command) && !server_.try_subscribe_to_peers()) ||
@@ -162,44 +140,18 @@ class AdmissionControl {
       return queued.command->has_flag(kSubscribes);
     });
   }
-  // The stages of a request at which it may publish Pub/Sub messages.
-  struct PublishStages {
-    bool publishes_on_apply = false;  // when the log entry is applied (PUBLISH in a script)
-    bool publishes_on_reply = false;  // when the reply is built (PUBLISH in a transaction)
-    bool publishes_on_start = false;  // as soon as the request runs (plain PUBLISH)
-  };
-  // Returns at which stages of its execution `command` may publish Pub/Sub messages.
-  [[nodiscard]] PublishStages publish_stages_of(const Command& command) const {
-    if (session_.should_queue(command)) return {};
-    if (command.kind != CommandKind::kExec) {
-      return {command.has_flag(kScripting) && command.is_write(), false,
-              command.has_flag(kPublishes)};
-    }
-    bool has_script = false;
-    bool has_publish = false;
-    bool needs_log_entry = false;
-    for (const auto& [queued_command, queued_args] : session_.transaction.commands()) {
-      has_script = has_script || queued_command->has_flag(kScripting);
-      has_publish = has_publish || queued_command->has_flag(kPublishes);
-      needs_log_entry = needs_log_entry || queued_command->accesses_keys();
-    }
-    return {has_script, has_publish, has_publish && !needs_log_entry};
+  // Returns whether the client's writes may go to another node.
+  [[nodiscard]] bool is_forwarded() const {
+    return requests_.should_forward() && !store_.is_leader_of(kFirstDataGroup).value_or(false);
   }
-  // Keeps the Pub/Sub messages of a pipeline in order. Returns kEarlierReplies if the messages of
-  // `command` could overtake those of an earlier request.
-  [[nodiscard]] DelayReason enforce_publish_order(const Command& command) {
-    if (requests_.replies.empty()) pending_publish_stages_ = {};
-    const PublishStages command_stages = publish_stages_of(command);
-    const bool could_reorder_messages =
-        (command_stages.publishes_on_start && (pending_publish_stages_.publishes_on_apply ||
-                                               pending_publish_stages_.publishes_on_reply)) ||
-        (command_stages.publishes_on_apply && pending_publish_stages_.publishes_on_reply);
-    if (could_reorder_messages) return DelayReason::kEarlierReplies;
-    pending_publish_stages_.publishes_on_apply =
-        pending_publish_stages_.publishes_on_apply || command_stages.publishes_on_apply;
-    pending_publish_stages_.publishes_on_reply =
-        pending_publish_stages_.publishes_on_reply || command_stages.publishes_on_reply;
-    return DelayReason::kNone;
+  // A command without keys runs at once. So it waits here if it could affect an earlier request
+  // that has not run yet, as SUBSCRIBE and CONFIG SET can.
+  [[nodiscard]] bool must_follow_earlier_replies(const Command& command) const {
+    if (command.has_flag(kWaitsForEarlierReplies)) return true;
+    if (command.accesses_keys() || command.kind == CommandKind::kExec ||
+        session_.should_queue(command))
+      return false;
+    return !command.has_flag(kFast) && requests_.order.has_waiting_requests();
   }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
@@ -289,7 +241,6 @@ class AdmissionControl {
   std::string refusal_reply_;  // error or HELP text for the last request
   // What the last checked request must wait for before it may run.
   DelayReason delay_reason_ = DelayReason::kNone;
-  PublishStages pending_publish_stages_;  // when pending requests may send Pub/Sub messages
 };
 
 }  // namespace seshat

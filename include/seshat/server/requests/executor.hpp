@@ -37,6 +37,7 @@
 #include "seshat/server/requests/multi_shard.hpp"
 #include "seshat/server/requests/read.hpp"
 #include "seshat/server/requests/replica_wait.hpp"
+#include "seshat/server/requests/script_kill.hpp"
 #include "seshat/server/requests/shared_changes.hpp"
 #include "seshat/server/requests/transaction.hpp"
 #include "seshat/server/requests/write.hpp"
@@ -47,19 +48,12 @@ namespace seshat {
 // may log in as the changed user.
 class AclChangeRequest final : public ReplicatedRequest {
  public:
-  AclChangeRequest(InFlightRequests& connection_requests, const Command* request_command)
-      : ReplicatedRequest(connection_requests, request_command) {
-    ++requests.pending_session_change_count;
-  }
+  using ReplicatedRequest::ReplicatedRequest;
 
   // Finishes the request, now that this node has applied the ACL change.
   void on_read_allowed() override { reload_users_and_finish(); }
   void on_failed(Refusal refusal) override {
     is_applied_on_leader_ ? reload_users_and_finish() : ReplicatedRequest::on_failed(refusal);
-  }
-  void on_finish() override {
-    --requests.pending_session_change_count;
-    ReplicatedRequest::on_finish();
   }
 
  private:
@@ -80,6 +74,20 @@ class AclChangeRequest final : public ReplicatedRequest {
   }
 
   bool is_applied_on_leader_ = false;
+};
+
+// A PUBLISH that waits for the requests before it, so that its subscribers can read their writes.
+class PublishRequest final : public Request {
+ public:
+  using Request::Request;
+
+  void restart() override {
+    if (!try_start()) return;
+    if (!requests.replies.holds_messages()) requests.replies.hold_messages_behind(*this);
+    const std::vector<std::string_view> arg_views(args.begin(), args.end());
+    command->local({*command, arg_views, requests.session, requests.host.control(), reply});
+    requests.finish(*this);
+  }
 };
 
 // Executes the validated requests of one client connection.
@@ -141,6 +149,8 @@ class RequestExecutor {
         if (!sets_key_events(args.subspan(2))) break;
         return run_key_event_setting_change(requests_, command, args);
       case CommandKind::kLocal:
+        if (command.has_flag(kPublishes) && !requests_.replies.empty())
+          return run_publish_in_order(command, args);
         if (command.has_flag(kSubscribes) && command.keys.first != 0 &&
             must_redirect_shard_channel(requests_.host.store(), session, args[1])) {
           const Slot slot = slot_of(args[1]);
@@ -242,7 +252,19 @@ class RequestExecutor {
     };
     requests_.add_complete_reply(write_reply, command.has_flag(kRepliesWithPush));
   }
+  void run_publish_in_order(const Command& command, Args args) {
+    const std::size_t size_bytes = TransactionQueue::command_size_bytes(args);
+    Request& request = requests_.add<PublishRequest>(&command, size_bytes);
+    request.args.assign(args.begin(), args.end());
+    request.access = Request::Access::kMessage;
+    requests_.replies.set_memory_usage(request, size_bytes);
+    request.restart();
+  }
+
   void run_read(const Command& command, Args args) {
+    if (command.has_flag(kAllowBusy) && command.name.ends_with("|kill") &&
+        requests_.host.store().cluster_version() >= ClusterVersion::k1_2)
+      return requests_.add<ScriptKillRequest>(&command, 0).begin();
     if (RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
                                                requests_.session.database))
       return run_multi_shard(command, args);

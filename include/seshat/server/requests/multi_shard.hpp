@@ -54,8 +54,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
                     SubRequestRunner run_sub_request)
       : Request(connection_requests, request_command),
         run_sub_request_(std::move(run_sub_request)) {
-    if (is_read()) ++requests.running_read_count;
-    if (is_watch_command()) ++requests.running_watch_count;
+    access = Access::kExclusive;
   }
 
   // Starts the request. `replaced_request` is null, or an earlier request whose keys now span
@@ -65,8 +64,8 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
 
   // ---- Request
   void restart() override {
-    if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
-    run();
+    if (requests.is_disconnected) return requests.finish(*this);
+    if (try_start()) run();
   }
   void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kLimitExceeded) fits_in_log_entry_ = false;
@@ -79,8 +78,6 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
     retry_later_or_refuse(RetryWaitReason::kKeyLockedOrMoved);
   }
   void on_finish() override {
-    if (is_read()) --requests.running_read_count;
-    if (is_watch_command()) --requests.running_watch_count;
     if (is_watch_command() && !reply.starts_with('+'))
       requests.session.transaction.mark_watch_failed();
   }
@@ -90,7 +87,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   struct SubRequest final : SubRequestReceiver {
     SubRequest(MultiShardRequest& parent, GroupId shard)
         : multi_shard_request(parent), group(shard) {}
-    [[nodiscard]] Request& parent_request() const override { return multi_shard_request; }
+    [[nodiscard]] Request& parent_request() override { return multi_shard_request; }
 
     void on_reply(std::string shard_reply, std::optional<Refusal> shard_refusal) override {
       refusal = shard_refusal;
@@ -107,8 +104,7 @@ class MultiShardRequest final : public Request, private SubRequestReceiver {
   [[nodiscard]] const RoutingTable& routing() const { return requests.routing; }
 
   // ---- SubRequestReceiver, for the request that this one replaces
-  [[nodiscard]] Request& parent_request() const override { return *replaced_request_; }
-  [[nodiscard]] bool can_wait_for_retry() const override { return true; }
+  [[nodiscard]] Request& parent_request() override { return *replaced_request_; }
   void on_reply(std::string merged_reply, std::optional<Refusal> refusal) override {
     replaced_request_->reply = std::move(merged_reply);
     replaced_request_->refusal_reason = refusal;
@@ -194,12 +190,11 @@ inline void MultiShardRequest::begin(Args command_args, Request* replaced_reques
 
     protocol = replaced_request->protocol;
     sub_request_receiver = this;
+    requests.order.replace(*replaced_request, *this);
   }
   // The request may use a shard several times, and a later request must not come in between.
   requests.delay_later_requests(*this);
-  if (command->is_write() && replaced_request == nullptr && !requests.is_oldest_in_flight(*this))
-    return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
-  run();
+  if (try_start()) run();
 }
 
 inline void MultiShardRequest::run() {
@@ -385,7 +380,7 @@ inline void MultiShardRequest::retry_or_refuse(const SubRequest& worst_sub_reque
   if (worst_sub_request.refusal == Refusal::kRetry &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kKeyLockedOrMoved))
     return;
-  if (worst_sub_request.refusal == Refusal::kNotLeader &&
+  if (should_wait_for_leader(*worst_sub_request.refusal) &&
       requests.try_queue_for_retry(*this, RetryWaitReason::kLeader))
     return;
   refuse(owned_keys_by_written_shard_.empty() ? *worst_sub_request.refusal

@@ -7,7 +7,7 @@
 //                  └── this node has no replica: the leader reads (remote_reads.hpp)
 //
 // Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
-//             connection, because those wait for the read (admission.hpp). It never sees older data
+//             connection, because those wait for the read or carry it (order.hpp). It never sees older data
 //             than the connection's previous read of the same shard, because it waits for that
 //             read. Stale reads (client.follower_reads) are exempt from this last rule.
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
@@ -34,6 +34,7 @@
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/read_only_transaction.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/kv/shards/versioned_read.hpp"
@@ -41,6 +42,7 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/audit.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/read_rules.hpp"
 #include "seshat/server/requests/read_through_log.hpp"
 #include "seshat/server/requests/waiting.hpp"
 
@@ -63,6 +65,21 @@ struct RemoteRead {
   // Whether to report the keys that a script reads, for CLIENT TRACKING.
   bool reports_read_keys = false;
 };
+
+// The reply of a script or transaction that was tried as a read, but needs a log entry.
+inline constexpr std::string_view kNeedsLogEntryReply = "-NEEDSLOG\r\n";
+
+// The parts of a read that only a ReadRequest needs.
+struct ReadOptions {
+  // May receive the arguments for the next attempt of a blocking command.
+  std::vector<std::string>* retry_args = nullptr;
+  bool is_blocking_retry = false;  // the command has already blocked
+  // A log entry has advanced the shard's clock since the request arrived.
+  bool has_shard_clock_advanced = false;
+  Index ignore_locks_after_index = ShardAccessState::kMaxLogIndex;
+  std::string* call_report = nullptr;  // receives the commands that a script calls, and their keys
+  const std::string* acl_rules = nullptr;  // null: those of the session
+};
 // The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
 // nothing. `args` then holds the arguments for the next attempt.
 struct RemoteReply {
@@ -74,9 +91,10 @@ struct RemoteReply {
 
 // Passes the commands that a script has called to the statistics, MONITOR and the audit log.
 // `call_report` comes from ScriptCallRecorder. `audited_session` is the client's session if the
-// script may write.
-inline void record_script_calls(ServerControl& server, std::string_view call_report,
+// script may write. Returns whether one of the commands writes.
+inline bool record_script_calls(ServerControl& server, std::string_view call_report,
                                 const Session* audited_session = nullptr) {
+  bool has_written = false;
   const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_stats) {
     if (call_stats.command == ScriptCallRecorder::kCrossSlotMarker)
       ++server.stats.cross_slot_commands;
@@ -85,6 +103,7 @@ inline void record_script_calls(ServerControl& server, std::string_view call_rep
     const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
                                  .find(split(call_stats.command, "|"));
     if (command == nullptr) return;
+    has_written = has_written || command->is_write() || command->has_flag(kPublishes);
     server.stats.record_nested_calls(command->name, call_stats.call_count,
                                      call_stats.failure_count);
     if (audited_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
@@ -95,6 +114,7 @@ inline void record_script_calls(ServerControl& server, std::string_view call_rep
         if (server.monitor_feed.has_clients())
           server.monitor_feed.record_script_call(server.unix_time_us(), database, arguments);
       });
+  return has_written;
 }
 
 // Executes the reads of one connection.
@@ -106,19 +126,9 @@ class ReadExecutor {
   void run(const Command& command, Args args, const Route& route);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because running it on the event loop would delay heartbeats.
-  //   retry_args                may receive the arguments for the next attempt of a blocking
-  //                             command
-  //   is_blocking_retry         true if the command has already blocked
-  //   has_shard_clock_advanced  true if a log entry has advanced the shard's clock since the
-  //                             request arrived
-  //   ignore_locks_after_index  the read ignores locks that were taken after this log index
-  //   call_report               receives the commands that a script calls, and their keys
-  [[nodiscard]] Lookup try_read_from_memory(
-      const Command& command, const Route& route, Args args, resp::Writer& reply,
-      std::vector<std::string>* retry_args = nullptr, bool is_blocking_retry = false,
-      bool has_shard_clock_advanced = false,
-      Index ignore_locks_after_index = ShardAccessState::kMaxLogIndex,
-      std::string* call_report = nullptr);
+  // kAbsent means that it needs a log entry.
+  [[nodiscard]] Lookup try_read_from_memory(const Command& command, const Route& route, Args args,
+                                            resp::Writer& reply, const ReadOptions& options = {});
   // Calls try_read_from_memory() and writes the reply directly to the connection's output.
   [[nodiscard]] Lookup try_reply_from_memory(const Command& command, const Route& route,
                                              Args args) {
@@ -126,8 +136,8 @@ class ReadExecutor {
     const ScriptTrackingEpoch tracking_epoch_at_submit = requests_.script_tracking_epoch(command);
     if (!tracking_epoch_at_submit) return try_read_from_memory(command, route, args, reply);
     std::string call_report;
-    const Lookup lookup = try_read_from_memory(command, route, args, reply, nullptr, false, false,
-                                               ShardAccessState::kMaxLogIndex, &call_report);
+    const Lookup lookup =
+        try_read_from_memory(command, route, args, reply, {.call_report = &call_report});
     if (lookup == Lookup::kFound)
       requests_.track_script_keys(tracking_epoch_at_submit, call_report);
     return lookup;
@@ -162,11 +172,24 @@ class ReadRequest : public Request {
               ReadExecutor& read_executor)
       : Request(connection_requests, request_command), read_executor_(read_executor) {}
 
+  // Starts the read, or lets it wait for its turn.
+  void begin() {
+    wait_reason_ = WaitReason::kTurn;
+    if (!try_start()) return;
+    last_seen_leader_read_count_ = requests.leader_served_read_count(route.group);
+    previous_write_ = requests.last_write_ticket(route.group);
+    if (!requests.host.store().can_read_now(route.group, previous_write_,
+                                            requests.session.read_only))
+      return wait_until_readable();
+    on_read_allowed();
+  }
   // Calls on_read_allowed() once the local replica is current enough for this read. To find that
   // out, a follower asks the leader for a read index. A node without a replica forwards the read
   // instead.
   void wait_until_readable() {
+    wait_reason_ = WaitReason::kReadIndex;
     last_seen_leader_read_count_ = requests.leader_served_read_count(route.group);
+    previous_write_ = requests.last_write_ticket(route.group);
     if (replica_generation() == 0) return read_remotely();
     const bool allows_follower_read =
         requests.session.read_only ||
@@ -214,8 +237,34 @@ class ReadRequest : public Request {
   void on_failed(Refusal refusal) override;
   void restart() override;
   void on_finish() override;
+  [[nodiscard]] bool try_read_on_leader() override {
+    if (!requests.should_forward(route) || is_blocking_command()) return false;
+    read_remotely();
+    return true;
+  }
+  [[nodiscard]] std::string encode_carried_read() const override {
+    return carried_reads::encode_command(route.database, args);
+  }
+  void finish_carried_read(const Outcome& outcome) override {
+    resp::Writer reply_writer = writer();
+    kv::reply_in_client_protocol(outcome.reply, *command, args.size(), reply_writer);
+    requests.finish(*this);
+  }
+
+  // A script's ACL rules, from when it arrived. The session may get another user before it runs.
+  std::string acl_rules;
 
  protected:
+  // Continues a read that has only waited for an earlier read. Returns false if it must begin again.
+  [[nodiscard]] bool try_resume() {
+    if (wait_reason_ != WaitReason::kEarlierRead || requests.order.is_recovering() ||
+        route.routing_epoch != requests.routing.routing_epoch() ||
+        replica_generation_at_wait_ != replica_generation())
+      return false;
+    on_read_allowed();
+    return true;
+  }
+
   std::string script_call_report_;  // a script's commands and keys, for CLIENT TRACKING
 
  private:
@@ -223,12 +272,17 @@ class ReadRequest : public Request {
   // forever, because more keys may expire during each wait.
   static constexpr int kMaxClockAdvances = 16;
 
-  // The kind of asynchronous operation that the read is waiting for.
-  enum class PendingOperation : std::uint8_t {
-    kClockAdvance,
+  // What the read waits for, and who continues it.
+  enum class WaitReason : std::uint8_t {
+    kTurn,          // restart()
+    kEarlierRead,   // restart(); the replica is recent enough
+    kReadIndex,     // on_read_allowed()
+    kDisk,          // post_disk_read_result()
+    kLock,          // wait_until_readable()
+    kClockAdvance,  // on_done(), as for the next ones
     kRemoteRead,
     kReadThroughLog,
-    kMoveTargetProbe
+    kMoveTargetProbe,
   };
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
@@ -239,10 +293,9 @@ class ReadRequest : public Request {
   // Continues the read when another request has ended. A replica that was created during the wait
   // may lag behind, so the read then has to wait for Raft again.
   void wait_for_earlier_read() {
-    requests.add_waiting_read([this, generation = replica_generation()] {
-      if (generation != replica_generation()) return wait_until_readable();
-      on_read_allowed();
-    });
+    wait_reason_ = WaitReason::kEarlierRead;
+    replica_generation_at_wait_ = replica_generation();
+    set_state(State::kWaiting);
   }
   // Returns true if the read may run now: the shard owns its keys, and none is locked. Otherwise,
   // arranges a retry or fails the request.
@@ -301,7 +354,10 @@ class ReadRequest : public Request {
   std::uint64_t replica_generation_before_read_ = 0;
   // InFlightRequests::leader_served_read_count(), as this read has last seen it.
   std::uint64_t last_seen_leader_read_count_ = 0;
-  PendingOperation pending_operation_ = PendingOperation::kClockAdvance;
+  // The connection's last write when the read began. An earlier script may turn out to write.
+  WriteTicket previous_write_;
+  std::uint64_t replica_generation_at_wait_ = 0;  // see wait_for_earlier_read()
+  WaitReason wait_reason_ = WaitReason::kTurn;
   // How often this read has asked for a log entry that advances the shard's clock.
   int clock_advance_count_ = 0;
   // The id of a key migration whose target shard was not serving the keys yet when this read
@@ -324,66 +380,10 @@ class ReadRequest : public Request {
 // Bodies
 // =================================================================================================
 
-namespace read_detail {
-
-// The maximum number of bytes that a request may read or return on the event loop (a few
-// milliseconds of work). Larger reads run on the thread pool.
-inline constexpr std::size_t kMaxEventLoopReadBytes = 1 << 20;
-// The maximum bytes that a read may process on the thread pool. A read of this size can delay other
-// reads for a second or two. Limits::max_steps_per_read can raise the limit.
-inline constexpr std::uint64_t kMaxThreadPoolReadBytes = 2ULL << 30;
-
-// Frees a large buffer, so that a connection does not keep it forever after reading one large
-// value.
-inline void free_large_buffer(ReadScratch& scratch) {
-  constexpr std::size_t kMaxRetainedBytes = 4096;
-  if (scratch.encoded_row.capacity() > kMaxRetainedBytes) std::string().swap(scratch.encoded_row);
-}
-
-inline int first_key_position(const Command& command) {
-  return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
-}
-
-// Returns whether the read must see several keys atomically. Such a read must be repeated if a
-// transaction locks one of its keys during the read. Otherwise it could mix values from before and
-// after the transaction.
-inline bool needs_atomic_read(const Command& command, const ReadWriteSet& read_write_set) {
-  return !read_write_set.uses_exactly_one_key() && !read_write_set.uses_all_keys &&
-         command.kind != CommandKind::kWatch && command.block_timeout_of == nullptr &&
-         &command != &versioned_read::kVersionedReadCommand;
-}
-
-// Returns whether a read must be repeated because keys were moved or locked while it ran.
-// `access_state_before` holds the shard's key ownership and locks from before the read.
-inline bool is_read_outdated(const PublishedAccessState& published_access_state,
-                             const ShardAccessState& access_state_before, const Command& command,
-                             Args args, const Route& route) {
-  if (published_access_state.have_keys_moved_since(access_state_before)) return true;
-  const ReadWriteSet read_write_set = read_write_set_of(command, args, route.database, route.scope);
-  return needs_atomic_read(command, read_write_set) &&
-         published_access_state.was_any_key_locked_since(access_state_before, read_write_set);
-}
-
-}  // namespace read_detail
-
-// Returns how many stored values the reply may contain. Memory for them is reserved before the
-// request runs.
-[[nodiscard]] inline std::size_t max_values_in_reply(const Command& command, Args args) {
-  const auto is_get_option = [](std::string_view arg) { return equals_ignoring_case(arg, "get"); };
-  const bool has_get_option = command.has_flag(kReturnsValueWithGet) && args.size() > 3 &&
-                              std::any_of(args.begin() + 3, args.end(), is_get_option);
-  if (!command.has_flag(kReturnsValues)) return has_get_option || command.is_read() ? 1 : 0;
-  std::size_t key_count = 0;
-  for_each_key(command, args, [&](std::string_view) { ++key_count; });
-  return std::max<std::size_t>(key_count, 1);
-}
-
 // ---- ReadExecutor -------------------------------------------------------------------------------
 
 inline void ReadExecutor::run(const Command& command, Args args, const Route& route) {
   ConnectionHost& host = requests_.host;
-  const bool can_read_now = host.store().can_read_now(
-      route.group, requests_.last_write_ticket(route.group), requests_.session.read_only);
   const bool is_watch = command.kind == CommandKind::kWatch;
   const std::optional<std::uint64_t> block_timeout_ms =
       blocking_timeout_ms(requests_, command, args);
@@ -391,7 +391,9 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& ro
   const bool is_plain_read = !is_watch && !block_timeout_ms && command.kind != CommandKind::kScan;
   if (!is_watch && !block_timeout_ms) requests_.track_read_keys(command, args);
   Lookup lookup = Lookup::kFound;
-  if (can_read_now && is_plain_read && requests_.replies.empty()) {
+  if (is_plain_read && requests_.replies.empty() &&
+      host.store().can_read_now(route.group, requests_.last_write_ticket(route.group),
+                                requests_.session.read_only)) {
     lookup = try_reply_from_memory(command, route, args);
     if (lookup == Lookup::kFound) return;
   }
@@ -406,11 +408,16 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& ro
                              ? *blocking_read
                              : requests_.add<ReadRequest>(&command, args_bytes, value_count, *this);
   request.route = route;
+  if (command.has_flag(kScripting)) request.acl_rules = requests_.acl_rules_text();
   request.script_tracking_epoch = requests_.script_tracking_epoch(command);
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
-  ++requests_.running_read_count;
-  if (is_watch) ++requests_.running_watch_count;
+  if (request.sub_request_receiver == nullptr) request.access = Request::Access::kRead;
+  request.can_share_entry = !block_timeout_ms && is_plain_key_read(command) &&
+                            !requests_.session.no_touch &&
+                            requests_.can_share_entry(args_bytes, carried_reads::kMaxRequestBytes);
+  // Otherwise a key could change between a later read and the WATCH, and EXEC would not notice.
+  if (is_watch) requests_.delay_later_requests(request);
   if (blocking_read != nullptr) {
     blocking_read->register_awaited_keys(*block_timeout_ms);
     request.start_tracking_ready_keys();
@@ -420,7 +427,7 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& ro
   // If the in-memory lookup above has missed, go straight to the disk.
   if (lookup == Lookup::kNotInMemory && host.is_under_client_memory_limit())
     return request.read_from_disk();
-  can_read_now ? request.on_read_allowed() : request.wait_until_readable();
+  request.begin();
 }
 
 inline bool ReadExecutor::check_watch_or_reply_error(std::size_t new_key_count) {
@@ -436,10 +443,11 @@ inline bool ReadExecutor::check_watch_or_reply_error(std::size_t new_key_count) 
   return false;
 }
 
-inline Lookup ReadExecutor::try_read_from_memory(
-    const Command& command, const Route& route, Args args, resp::Writer& reply,
-    std::vector<std::string>* retry_args, bool is_blocking_retry, bool has_shard_clock_advanced,
-    Index ignore_locks_after_index, std::string* call_report) {
+inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const Route& route,
+                                                 Args args, resp::Writer& reply,
+                                                 const ReadOptions& options) {
+  const auto& [retry_args, is_blocking_retry, has_shard_clock_advanced, ignore_locks_after_index,
+               call_report, acl_rules] = options;
   ConnectionHost& host = requests_.host;
   const LazyExpiryCheckTimes expiry_times{host.store(), route.group, requests_.session.read_only,
                                           has_shard_clock_advanced};
@@ -475,7 +483,7 @@ inline Lookup ReadExecutor::try_read_from_memory(
     call_recorder = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
                                                          call_report != nullptr);
     call.call_recorder = call_recorder.get();
-    call.permissions = requests_.acl_rules_text();
+    call.permissions = acl_rules != nullptr ? *acl_rules : requests_.acl_rules_text();
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
@@ -534,22 +542,24 @@ inline const DatabaseStorageNumbers& ReadExecutor::select_shard_and_get_storage_
 
 inline void ReadRequest::on_done(const Outcome& outcome) {
   if (requests.is_disconnected) return requests.finish(*this);
-  switch (pending_operation_) {
-    case PendingOperation::kClockAdvance:
+  switch (wait_reason_) {
+    case WaitReason::kClockAdvance:
       has_shard_clock_advanced_ = true;
       may_have_missed_wakeup_ = false;
       return wait_until_readable();
-    case PendingOperation::kRemoteRead:
+    case WaitReason::kRemoteRead:
       ++requests.leader_served_read_counts[route.group];
       has_shard_clock_advanced_ = false;
       return handle_remote_reply(outcome.reply);
-    case PendingOperation::kReadThroughLog:
+    case WaitReason::kReadThroughLog:
       ++requests.leader_served_read_counts[route.group];
       return finish_read_through_log(*this, outcome);
-    case PendingOperation::kMoveTargetProbe:
+    case WaitReason::kMoveTargetProbe:
       if (outcome.kind != Outcome::Kind::kOk) return on_failed(Refusal::kRetry);
       probed_move_number_ = access_state_->ownership->move_number;
       return on_read_allowed();
+    default:
+      raft::require(false, "a read gets an outcome that it has not asked for");
   }
 }
 
@@ -559,9 +569,10 @@ inline void ReadRequest::on_read_allowed() {
   if (replica_generation() == 0) return read_remotely();
   // The leader may have shown an earlier read newer data than the local replica has. So ask the
   // leader again how recent the replica must be.
-  if (last_seen_leader_read_count_ != requests.leader_served_read_count(route.group))
+  if (last_seen_leader_read_count_ != requests.leader_served_read_count(route.group) ||
+      previous_write_ != requests.last_write_ticket(route.group))
     return wait_until_readable();
-  if (requests.has_earlier_running_read(*this)) return wait_for_earlier_read();
+  if (!requests.order.may_execute(*this)) return wait_for_earlier_read();
   if (!requests.host.is_under_client_memory_limit()) {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
@@ -571,9 +582,10 @@ inline void ReadRequest::on_read_allowed() {
   const std::vector<std::string_view> arg_views(args.begin(), args.end());
   resp::Writer reply_writer = writer();
   switch (read_executor_.try_read_from_memory(
-      *command, route, arg_views, reply_writer, is_blocking_command() ? &retry_args_ : nullptr,
-      has_ever_blocked(), has_shard_clock_advanced_, ignore_locks_after_index_,
-      script_tracking_epoch ? &script_call_report_ : nullptr)) {
+      *command, route, arg_views, reply_writer,
+      {is_blocking_command() ? &retry_args_ : nullptr, has_ever_blocked(),
+       has_shard_clock_advanced_, ignore_locks_after_index_,
+       script_tracking_epoch ? &script_call_report_ : nullptr, &acl_rules})) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
       return wait_for_available_keys();
@@ -581,6 +593,9 @@ inline void ReadRequest::on_read_allowed() {
       return read_from_disk();
     case Lookup::kExpiryPending:
       return propose_entry_and_retry();
+    case Lookup::kAbsent:
+      reply = kNeedsLogEntryReply;
+      break;
     case Lookup::kFailed:
       reply_writer.error("ERR storage failure");
       break;
@@ -590,15 +605,8 @@ inline void ReadRequest::on_read_allowed() {
   finish_or_block();
 }
 
-// Returns whether the read may run now. Its keys must be available, and no earlier request of the
-// connection may be waiting for a retry. The second rule keeps the read from overtaking a write
-// that was refused, for example during a leadership transfer.
 inline bool ReadRequest::check_key_access_or_retry() {
   access_state_ = requests.host.store().access_state(route.group).current();
-  if (requests.has_earlier_queued_request(*this)) {
-    retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
-    return false;
-  }
   if (access_state_->can_skip_key_checks(route.routing_epoch)) return true;
   const ReadWriteSet read_write_set =
       read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
@@ -644,7 +652,7 @@ inline bool ReadRequest::try_read_migrating_keys(const ReadWriteSet& read_write_
       protobuf::encode<proto::MoveStep>(MoveStep{.kind = MoveStep::Kind::kRows,
                                                  .move_number = ownership.move_number,
                                                  .sender_token = ownership.sender_token});
-  pending_operation_ = PendingOperation::kMoveTargetProbe;
+  wait_reason_ = WaitReason::kMoveTargetProbe;
   route.must_forward = true;
   (void)requests.host.store().propose(move->to, {OperationType::kMoveStep, 0, {encoded_probe}},
                                       *this);
@@ -666,14 +674,17 @@ inline void ReadRequest::wait_for_available_keys() {
       lock_wait_count_ > 1 && read_detail::needs_atomic_read(*command, read_write_set) &&
       (command->flags & (kNoMulti | kScripting)) == 0 && command->kind != CommandKind::kScan;
   if (should_read_through_log) {
-    pending_operation_ = PendingOperation::kReadThroughLog;
+    wait_reason_ = WaitReason::kReadThroughLog;
     return propose_read_through_log(*this);
   }
   if (now_ms > lock_wait_deadline_ms_) return on_failed(Refusal::kRetry);
+  wait_reason_ = WaitReason::kLock;
   requests.host.store().run_on_shard_change_or_tick(route.group, [this] { wait_until_readable(); });
 }
 
 inline void ReadRequest::restart() {
+  if (requests.is_disconnected) return requests.finish(*this);
+  if (try_resume()) return;
   const std::vector<std::string_view> arg_views(args.begin(), args.end());
   RouteBuilder route_builder(requests.routing, requests.session, route.database);
   if (!try_reroute(route_builder.add(*command, arg_views))) return;
@@ -683,12 +694,13 @@ inline void ReadRequest::restart() {
   has_shard_clock_advanced_ = false;
   if (route.multi_shard_mask != 0 ||
       RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
-    if (!is_retried_alone()) return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
-    set_state(State::kReplaced);
-    return requests.rerun_as_multi_shard(*this, arg_views);
+    access = Access::kExclusive;
+    wait_reason_ = WaitReason::kTurn;
+    if (try_start()) requests.rerun_as_multi_shard(*this, arg_views);
+    return;
   }
   if (is_blocking_command()) start_tracking_ready_keys();
-  wait_until_readable();
+  begin();
 }
 
 inline Budget ReadRequest::disk_read_budget(DiskReadKind read_kind) const {
@@ -712,68 +724,69 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
   if (access_state_ == nullptr && !check_key_access_or_retry()) return;
   if (replica_generation_before_read_ == 0) replica_generation_before_read_ = replica_generation();
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
+  wait_reason_ = WaitReason::kDisk;
   ReplicatedStore& store = requests.host.store();
   const bool is_scan = command->kind == CommandKind::kScan;
   const DatabaseStorageNumbers& storage_numbers =
       read_executor_.select_shard_and_get_storage_numbers(route.group);
   const Budget budget = disk_read_budget(read_kind);
-  auto read_task =
-      [this, &store, read_kind, is_scan, budget, &storage_numbers,
-       seqlock_version = storage_numbers.seqlock_version(),
-       expiry_times = store.expiry_check_times(route.group, requests.session.read_only),
-       access_times = read_executor_.key_access_times(),
-       is_monitored = requests.host.control().monitor_feed.has_clients(),
-       limits = requests.host.limits(),
-       acl_rules = std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : "")](
-          const OrderedMap& stored_rows) {
-        resp::Writer reply_writer = writer();
-        const std::size_t reply_size_before_command = reply_writer.size();
-        const std::vector<std::string_view> arg_views(args.begin(), args.end());
-        ReadScratch scratch;
-        const BudgetedMap budgeted_rows(stored_rows, budget.max_work_units);
-        ReadCall call{budgeted_rows, arg_views, route.slot, scratch,
-                      ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
-                                       has_shard_clock_advanced_}};
-        ScriptCallRecorder call_recorder(is_monitored, script_tracking_epoch.has_value());
-        call.call_recorder = &call_recorder;
-        call.first_key_position = read_detail::first_key_position(*command);
-        call.budget =
-            read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
-        call.database = route.database;
-        call.database_storage_number = storage_numbers.storage_number(route.database);
-        call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
-        call.is_blocking_retry = has_ever_blocked();
-        call.key_access_times = access_times;
-        call.database_storage_numbers = &storage_numbers;
-        call.permissions = acl_rules;
-        call.scope = route.scope;
-        call.max_memory_bytes = limits.max_memory_bytes;
-        call.max_steps = limits.max_steps_per_read;
-        call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
-        call.unowned_keys = &access_state_->ownership->unowned_keys;
-        const Lookup lookup = command->read(call, reply_writer);
-        if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
-          reply_writer.cut_back(reply_size_before_command);
-          std::this_thread::yield();
-          return store.post([this, read_kind] { read_from_disk(read_kind); });
-        }
-        if (read_kind == DiskReadKind::kFewLookups &&
-            (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
-          reply_writer.cut_back(reply_size_before_command);
-          return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
-        }
-        if (lookup == Lookup::kExpiryPending)
-          return store.post([this] { propose_entry_and_retry(); });
-        if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
-            !budgeted_rows.is_over_budget()) {
-          return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
-        }
-        if (lookup != Lookup::kFound) {
-          reply_writer.error(budgeted_rows.is_over_budget() ? kv::kReadTooLargeError
-                                                            : "ERR storage failure");
-        }
-        post_disk_read_result(store, scratch, call_recorder.encode_report());
-      };
+  auto read_task = [this, &store, read_kind, is_scan, budget, &storage_numbers,
+                    seqlock_version = storage_numbers.seqlock_version(),
+                    expiry_times =
+                        store.expiry_check_times(route.group, requests.session.read_only),
+                    access_times = read_executor_.key_access_times(),
+                    is_monitored = requests.host.control().monitor_feed.has_clients(),
+                    limits = requests.host.limits()](const OrderedMap& stored_rows) {
+    resp::Writer reply_writer = writer();
+    const std::size_t reply_size_before_command = reply_writer.size();
+    const std::vector<std::string_view> arg_views(args.begin(), args.end());
+    ReadScratch scratch;
+    const BudgetedMap budgeted_rows(stored_rows, budget.max_work_units);
+    ReadCall call{budgeted_rows, arg_views, route.slot, scratch,
+                  ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
+                                   has_shard_clock_advanced_}};
+    ScriptCallRecorder call_recorder(is_monitored, script_tracking_epoch.has_value());
+    call.call_recorder = &call_recorder;
+    call.first_key_position = read_detail::first_key_position(*command);
+    call.budget = read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
+    call.database = route.database;
+    call.database_storage_number = storage_numbers.storage_number(route.database);
+    call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
+    call.is_blocking_retry = has_ever_blocked();
+    call.key_access_times = access_times;
+    call.database_storage_numbers = &storage_numbers;
+    call.permissions = acl_rules;
+    call.scope = route.scope;
+    call.max_memory_bytes = limits.max_memory_bytes;
+    call.max_steps = command->is_write() ? Operation::kDefaultMaxSteps : limits.max_steps_per_read;
+    call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
+    call.unowned_keys = &access_state_->ownership->unowned_keys;
+    const Lookup lookup = command->read(call, reply_writer);
+    if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
+      reply_writer.cut_back(reply_size_before_command);
+      std::this_thread::yield();
+      return store.post([this, read_kind] { read_from_disk(read_kind); });
+    }
+    if (read_kind == DiskReadKind::kFewLookups &&
+        (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
+      reply_writer.cut_back(reply_size_before_command);
+      return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
+    }
+    if (lookup == Lookup::kExpiryPending) return store.post([this] { propose_entry_and_retry(); });
+    if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
+        !budgeted_rows.is_over_budget()) {
+      return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
+    }
+    if (lookup == Lookup::kAbsent) {
+      reply = kNeedsLogEntryReply;
+      return post_disk_read_result(store, {}, {});
+    }
+    if (lookup != Lookup::kFound) {
+      reply_writer.error(budgeted_rows.is_over_budget() ? kv::kReadTooLargeError
+                                                        : "ERR storage failure");
+    }
+    post_disk_read_result(store, scratch, call_recorder.encode_report());
+  };
   store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : read_kind,
                        std::move(read_task));
 }
@@ -800,30 +813,28 @@ inline void ReadRequest::propose_entry_and_retry(OperationType type) {
   requests.record_trace_event(*this, RequestEvent::Kind::kAwaitExpiry);
   Operation operation;
   operation.type = type;
-  pending_operation_ = PendingOperation::kClockAdvance;
+  wait_reason_ = WaitReason::kClockAdvance;
   (void)requests.host.store().propose(route.group, std::move(operation), *this);
 }
 
 inline void ReadRequest::read_remotely() {
   std::string encoded_read = protobuf::encode<proto::RemoteRead>(
       RemoteRead{std::string(command->name), args, protocol == resp::Protocol::kResp3,
-                 route.database, route.slot, route.scope,
-                 std::string(command->has_flag(kScripting) ? requests.acl_rules_text() : ""),
-                 is_blocking_command(), has_ever_blocked(), route.routing_epoch,
-                 script_tracking_epoch.has_value()});
-  pending_operation_ = PendingOperation::kRemoteRead;
+                 route.database, route.slot, route.scope, acl_rules, is_blocking_command(),
+                 has_ever_blocked(), route.routing_epoch, script_tracking_epoch.has_value()});
+  wait_reason_ = WaitReason::kRemoteRead;
   requests.host.store().read_remotely(route.group, requests.last_write_ticket(route.group),
                                       std::move(encoded_read), *this);
 }
 
 inline void ReadRequest::handle_remote_reply(std::string_view encoded_reply) {
-  // Replies arrive in the order in which the leader has executed the reads. So an earlier read that
-  // is still running may see newer data than this one has. A leader of 1.0 keeps no such order.
-  const bool has_overtaken_earlier_read =
-      requests.host.store().cluster_version() >= ClusterVersion::k1_1 &&
-      requests.has_earlier_running_read(*this);
-  if (has_overtaken_earlier_read || requests.has_earlier_queued_request(*this))
-    return retry_later_or_refuse(RetryWaitReason::kEarlierRequest);
+  // Replies arrive in the order in which the leader has executed the reads. So an earlier request
+  // that is still unfinished may see newer data than this read has.
+  if (!requests.order.may_execute(*this)) {
+    wait_reason_ = WaitReason::kTurn;
+    return set_state(State::kWaiting);
+  }
+  if (previous_write_ != requests.last_write_ticket(route.group)) return wait_until_readable();
   RemoteReply remote_reply;
   if (!protobuf::decode<proto::RemoteReply>(encoded_reply, remote_reply))
     return on_failed(Refusal::kNotLeader);
@@ -846,19 +857,13 @@ inline void ReadRequest::on_failed(Refusal refusal) {
   if (try_stay_blocked(refusal)) return;
   const bool is_local_read =
       requests.session.read_only && !route.must_forward && replica_generation() != 0;
-  const bool can_retry =
-      refusal == Refusal::kNotLeader && !is_local_read && requests.should_forward(route);
-  if (!can_retry) return refuse(refusal);
+  if (is_local_read || !should_wait_for_leader(refusal)) return refuse(refusal);
   retry_later_or_refuse(RetryWaitReason::kLeader);
 }
 
 inline void ReadRequest::on_finish() {
   if (!refusal_reason) requests.track_script_keys(script_tracking_epoch, script_call_report_);
-  --requests.running_read_count;
-  if (is_watch_command()) {
-    --requests.running_watch_count;
-    finish_watch();
-  }
+  if (is_watch_command()) finish_watch();
   std::vector<std::string>().swap(args);
 }
 

@@ -45,7 +45,10 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
         is_valid_read ? find_command_by_full_name(all_commands(), read.command_name) : nullptr;
     if (is_valid_read && read.command_name == versioned_read::kVersionedReadCommand.name)
       command = &versioned_read::kVersionedReadCommand;
-    if (command == nullptr || !command->is_read() || !has_valid_arity(*command, read.args.size())) {
+    if (is_valid_read && read.command_name == kReadOnlyTransactionCommand.name)
+      command = &kReadOnlyTransactionCommand;
+    if (command == nullptr || command->read == nullptr ||
+        !has_valid_arity(*command, read.args.size())) {
       return waiter.on_failed(Refusal::kNotLeader);
     }
     ConnectionHost& host = *this;
@@ -56,6 +59,7 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
     request.route = {group, client.read.slot,         client.read.database, client.read.scope,
                      true,  client.read.routing_epoch};
     request.args = std::move(client.read.args);
+    request.acl_rules = std::move(client.read.acl_rules);
     if (client.read.reports_read_keys) request.script_tracking_epoch = 0;
     request.on_read_allowed();
   }
@@ -74,7 +78,6 @@ class RemoteReadExecutor final : public RemoteReadHandler, private ConnectionHos
       session.id = id;
       session.protocol = read.is_resp3 ? resp::Protocol::kResp3 : resp::Protocol::kResp2;
       session.database = read.database;
-      requests.forwarded_acl_rules = read.acl_rules;
     }
 
     RemoteRead read;

@@ -42,13 +42,20 @@ class TransactionRequest final : public ReplicatedRequest {
 
   TransactionRequest(InFlightRequests& connection_requests, const Command* exec_command,
                      Commands commands)
-      : ReplicatedRequest(connection_requests, exec_command),
-        commands_(std::move(commands)),
-        may_change_session_(std::ranges::any_of(commands_, [](const auto& queued) {
-          // The flag kNoAuth identifies AUTH and HELLO.
-          return (queued.command->flags & (kSelectsDatabase | kNoAuth | kRepliesWithPush)) != 0;
-        })) {
-    if (may_change_session_) ++requests.pending_session_change_count;
+      : ReplicatedRequest(connection_requests, exec_command), commands_(std::move(commands)) {
+    publishes_on_reply = has_command_with(kPublishes);
+    if (may_change_session()) requests.delay_later_requests(*this);
+  }
+  // Runs a transaction that uses no keys. It waits for earlier requests only if it could affect them.
+  void run_without_keys() {
+    if (publishes_on_reply || may_change_session()) access = Access::kMessage;
+    if (try_start()) finish_with_outcome({Outcome::Kind::kReply, 0, {}});
+  }
+  [[nodiscard]] bool has_only_plain_reads() const {
+    return !publishes_on_reply && !may_change_session() &&
+           std::ranges::all_of(commands_, [](const auto& queued) {
+             return !queued.command->accesses_keys() || is_plain_key_read(*queued.command);
+           });
   }
 
   [[nodiscard]] const Commands& commands() const { return commands_; }
@@ -65,12 +72,14 @@ class TransactionRequest final : public ReplicatedRequest {
   }
   // Retries the transaction, or aborts it if a watched key has moved to another shard.
   void restart() override {
+    if (access == Access::kMessage && requests.is_disconnected)
+      return on_done({Outcome::Kind::kReply});
+    if (access == Access::kMessage) return run_without_keys();
     if (has_watched_key_moved()) return finish_with_outcome({Outcome::Kind::kAborted});
     ReplicatedRequest::restart();
   }
 
   void on_finish() override {
-    if (may_change_session_) --requests.pending_session_change_count;
     Commands().swap(commands_);
     ReplicatedRequest::on_finish();
   }
@@ -85,6 +94,15 @@ class TransactionRequest final : public ReplicatedRequest {
   }
 
  private:
+  [[nodiscard]] bool has_command_with(std::uint64_t flags) const {
+    return std::ranges::any_of(
+        commands_, [&](const auto& queued) { return (queued.command->flags & flags) != 0; });
+  }
+  // Returns whether the transaction may change the database, user, protocol or subscriptions of the
+  // session. The flag kNoAuth identifies AUTH and HELLO.
+  [[nodiscard]] bool may_change_session() const {
+    return has_command_with(kSelectsDatabase | kNoAuth | kRepliesWithPush);
+  }
   [[nodiscard]] bool is_valid_outcome(const Outcome& outcome) const override {
     const auto key_command_count = std::ranges::count_if(
         commands_, [](const auto& queued) { return queued.command->accesses_keys(); });
@@ -119,8 +137,8 @@ class TransactionRequest final : public ReplicatedRequest {
       const std::size_t reply_start_offset = reply.size();
       resp::Writer reply_writer = writer();
       if (queued_command->accesses_keys()) {
-        kv::reply_in_client_protocol(take_first_reply(key_command_replies), queued_command,
-                                     reply_writer);
+        kv::reply_in_client_protocol(take_first_reply(key_command_replies), *queued_command,
+                                     queued_args.size(), reply_writer);
       } else if (local_command_cost_bytes > kMaxLocalCommandCostBytes) {
         reply_writer.error("ERR transaction too large: this command was not run");
       } else {
@@ -158,9 +176,6 @@ class TransactionRequest final : public ReplicatedRequest {
 
   Commands commands_;
   std::vector<std::pair<SlotOrDatabase, GroupId>> watched_key_shards_;
-  // Whether the transaction may change the database, user, protocol or subscriptions of the
-  // session.
-  const bool may_change_session_;
 };
 
 // Executes the transactions and scripts of one connection.
@@ -223,7 +238,7 @@ class TransactionExecutor {
         &exec_command, queued_bytes, reply_value_count, transaction.take_commands());
     requests_.replies.set_memory_usage(request, memory_bytes);
     request.route = *route;
-    if (!needs_log_entry) return request.finish_with_outcome({Outcome::Kind::kReply, 0, {}});
+    if (!needs_log_entry) return request.run_without_keys();
     request.record_watched_key_shards(transaction.watched_keys());
     if (request.has_watched_key_moved())
       return request.finish_with_outcome({Outcome::Kind::kAborted});
@@ -233,16 +248,27 @@ class TransactionExecutor {
       if (!request.script_tracking_epoch)
         request.script_tracking_epoch = requests_.script_tracking_epoch(*queued_command);
     }
+    const auto is_in_selected_database = [&](const WatchedKey& watched) {
+      return watched.token.database == session.database;
+    };
+    if (std::ranges::all_of(transaction.watched_keys(), is_in_selected_database) &&
+        request.has_only_plain_reads() && can_try_as_read(*route))
+      request.expect_only_reads(read_executor_);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
-  // Executes a script. Most scripts that only read are answered without a log entry.
+  // Executes a script. A script that only reads is answered without a log entry.
   void run_script(const Command& command, Args args, const Route& route) {
-    const bool can_try_as_read = command.read != nullptr && requests_.replies.empty();
-    if (can_try_as_read &&
+    ScriptHistory& history = requests_.host.control().script_history;
+    const std::size_t script_id = command.read != nullptr ? ScriptHistory::id_of(args[1]) : 0;
+    bool may_only_read =
+        script_id != 0 && history.predict(script_id) != ScriptHistory::Prediction::kWrites;
+    if (may_only_read && requests_.replies.empty() &&
         requests_.host.store().can_read_now(route.group, requests_.last_write_ticket(route.group),
                                             requests_.session.read_only)) {
-      if (read_executor_.try_reply_from_memory(command, route, args) == Lookup::kFound) return;
+      const Lookup lookup = read_executor_.try_reply_from_memory(command, route, args);
+      if (lookup == Lookup::kFound) return history.record(script_id, false);
+      may_only_read = lookup != Lookup::kAbsent;
     }
     TransactionQueue script_transaction;
     script_transaction.queue_command(command, args);
@@ -253,11 +279,19 @@ class TransactionExecutor {
         requests_.add<WriteRequest>(&command, script_transaction.queued_commands_bytes(), 1);
     request.route = route;
     request.script_tracking_epoch = requests_.script_tracking_epoch(command);
+    request.set_script_id(script_id);
+    if (may_only_read && can_try_as_read(route)) request.expect_only_reads(read_executor_);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
 
  private:
+  // A leader of release 1.1 would refuse the attempt as a remote read.
+  [[nodiscard]] bool can_try_as_read(const Route& route) const {
+    const ReplicatedStore& store = requests_.host.store();
+    return store.cluster_version() >= ClusterVersion::k1_2 ||
+           store.replica_generation(route.group) != 0;
+  }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
   [[nodiscard]] std::string find_permission_error(const TransactionQueue& transaction) const {

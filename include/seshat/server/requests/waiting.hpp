@@ -51,6 +51,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     if (pushes_to_destination(*command)) wait_spec.destination_key = arg_views[2];
     blocked_request_id_ = blocked_clients().add(*this, std::move(wait_spec));
     requests.blocking_request = this;
+    requests.delay_later_requests(*this);
     if (requests.has_input_ended) unblock_as_timed_out();
   }
 
@@ -68,7 +69,6 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
   void block_on_keys() override {
     has_ever_blocked_ = requests.session.is_blocked = true;
     this->set_state(Request::State::kBlocked);
-    requests.schedule_queued_retries();
     blocked_clients().on_attempt_found_nothing(blocked_request_id_, may_have_missed_key_change());
   }
   // Keeps a blocked request waiting after a transient refusal, and schedules a retry. Returns false
@@ -81,7 +81,6 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     if (!is_transient || !has_ever_blocked_ || must_redirect() || requests.is_disconnected)
       return false;
     this->set_state(Request::State::kBlocked);
-    requests.schedule_queued_retries();
     blocked_clients().retry_at(blocked_request_id_,
                                requests.host.control().now_ms() + kRetryDelayMs);
     return true;

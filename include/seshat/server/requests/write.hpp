@@ -3,7 +3,9 @@
 //
 //   run() ──> check the arguments ──> propose() ──> Raft, state machine ──> on_done() ──> reply
 //                                         ^             └─> no leader, or a locked key
-//                                         └── restart() <────────┘ the retry queue (requests.hpp)
+//                                         └── restart() <────────┘ it waits (order.hpp)
+//
+// A script or transaction that may only read is first tried as a read (read_attempt.hpp).
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_WRITE_HPP
@@ -28,12 +30,12 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/blocked_clients.hpp"
 #include "seshat/server/requests.hpp"
-#include "seshat/server/requests/read.hpp"
+#include "seshat/server/requests/read_attempt.hpp"
 
 namespace seshat {
 
 // A request that is executed through a Raft log entry.
-class ReplicatedRequest : public Request {
+class ReplicatedRequest : public Request, private SubRequestReceiver {
  public:
   ReplicatedRequest(InFlightRequests& connection_requests, const Command* request_command)
       : Request(connection_requests, request_command),
@@ -41,16 +43,25 @@ class ReplicatedRequest : public Request {
     requests.slow_write_limiter.begin_write(may_be_slow_);
   }
 
+  // Makes propose() try the operation as a read first.
+  void expect_only_reads(ReadExecutor& read_executor) { read_executor_ = &read_executor; }
+  // Names the request's script for the ScriptHistory.
+  void set_script_id(std::size_t id) { script_id_ = id; }
+
   // Proposes `operation` to the shards of the route. This object may be deleted before the call
   // returns.
   void propose(Operation operation) {
     InFlightRequests& connection_requests = requests;
     const GroupId group = route.group;
 
-    if ((route.routing_epoch != 0 || !connection_requests.routing.is_unsharded_cluster()) &&
-        !try_keep_pipeline_order(operation))
-      return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
+    set_access(operation);
+    if (!try_start()) return set_operation_to_retry(codec::encode(operation));
+    if (access == Access::kRead) return try_as_read(operation);
+    mark_for_shard(operation);
     maybe_save_for_retry(operation);
+    std::vector<std::string> encoded_reads;
+    carried_reads_ = requests.order.take_reads_before(*this);
+    if (!carried_reads_.empty()) add_carried_reads(operation, encoded_reads);
     if (route.multi_shard_mask != 0)
       return connection_requests.host.store().propose_multi_shard(operation, retry_wait_ms(),
                                                                   *this);
@@ -64,10 +75,14 @@ class ReplicatedRequest : public Request {
   // ---- Request
   void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
+    slow_attempt_index_.reset();
+    if (!carried_reads_.empty()) finish_carried_reads(outcome.carried_replies);
     if (route.multi_shard_mask != 0) record_multi_shard_commit();
     requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
-    if (!outcome.called_commands.empty())
-      record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
+    const bool has_script_written =
+        !outcome.called_commands.empty() &&
+        record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
+    record_script_run(has_script_written || outcome.was_slow);
     const bool has_reply = outcome.kind == Outcome::Kind::kReply;
     const bool had_no_effect =
         outcome.kind == Outcome::Kind::kAborted || outcome.kind == Outcome::Kind::kLimitExceeded;
@@ -86,11 +101,16 @@ class ReplicatedRequest : public Request {
     finish_with_outcome(outcome);
   }
   void on_failed(Refusal refusal) override {
-    if (refusal == Refusal::kOutcomeUnknown && write_ticket.forwarded_request_id == 0) {
+    if (refusal != Refusal::kTimeout && write_ticket.forwarded_request_id == 0) {
       requests.forget_last_write(route.group, write_ticket);
     }
+    for (Request* read : std::exchange(carried_reads_, {})) {
+      if (may_have_run(refusal) || !requests.try_queue_for_retry(*read, RetryWaitReason::kLeader))
+        read->refuse(refusal);
+    }
     if (try_stay_blocked(refusal)) return;
-    if (refusal != Refusal::kNotLeader || encoded_retry_operation_.empty()) return refuse(refusal);
+    if (!should_wait_for_leader(refusal) || encoded_retry_operation_.empty())
+      return refuse(refusal);
     write_ticket = {};
     retry_later_or_refuse(RetryWaitReason::kLeader);
   }
@@ -99,6 +119,10 @@ class ReplicatedRequest : public Request {
     requests.slow_write_limiter.end_write(may_be_slow_);
     std::string().swap(encoded_retry_operation_);
   }
+  [[nodiscard]] std::string encode_carried_read() const override {
+    return encoded_retry_operation_;
+  }
+  void finish_carried_read(const Outcome& outcome) override { on_done(outcome); }
 
  protected:
   // Retries the write with its saved operation.
@@ -110,6 +134,13 @@ class ReplicatedRequest : public Request {
   // Retries the write `operation`, after routing it again with the current shard map.
   void reroute_and_propose(Operation operation) {
     if (requests.is_disconnected) return requests.finish(*this);
+    // A slow write delays all others, so it runs only for a client that still waits.
+    if (slow_attempt_index_ && requests.has_input_ended) {
+      writer().error("ERR a slow write needs an open connection; nothing was done");
+      return requests.finish(*this);
+    }
+    if (slow_attempt_index_) operation.step_budget = StepBudget::kLarge;
+    operation.first_attempt_index = slow_attempt_index_.value_or(Index{});
     set_operation_to_retry({});
     if (operation.type == OperationType::kChangeAclUsers) {
       route.routing_epoch = requests.routing.routing_epoch();
@@ -123,24 +154,19 @@ class ReplicatedRequest : public Request {
                              : route_builder.add(*command, command_args)))
       return;
     if (RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
-      if (!is_retried_alone())
-        return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
+      access = Access::kExclusive;
+      if (!try_start()) return set_operation_to_retry(codec::encode(operation));
       const std::optional<Route> broadcast_route =
           RouteBuilder::atomic_broadcast_route(requests.host.store(), *command);
-      if (!broadcast_route) {
-        set_state(State::kReplaced);
-        return requests.rerun_as_multi_shard(*this, command_args);
-      }
+      if (!broadcast_route) return requests.rerun_as_multi_shard(*this, command_args);
       route = *broadcast_route;
     }
-    if (route.multi_shard_mask != 0 && !is_retried_alone())
-      return retry_operation_later(codec::encode(operation), RetryWaitReason::kEarlierRequest);
     // Wait for room in the log, as a new write does (admission.hpp). A blocked command such as
     // BLPOP needs no such wait, because it stays blocked and tries again after a refusal.
     const auto is_log_full = [this](GroupId group) {
       return requests.host.store().pause_if_backlog_full(group);
     };
-    if (!has_ever_blocked() && route.any_group_matches(is_log_full))
+    if (!has_ever_blocked() && read_executor_ == nullptr && route.any_group_matches(is_log_full))
       return retry_operation_later(codec::encode(operation), RetryWaitReason::kLogFull);
     if (has_scripts(operation.type)) operation.scope = route.scope;
     if (is_blocking_command())
@@ -150,21 +176,14 @@ class ReplicatedRequest : public Request {
 
   // Writes the reply and finishes the request.
   virtual void finish_with_outcome(const Outcome& outcome) = 0;
-  // Returns whether `outcome` is valid for this operation. The outcome of a forwarded write comes
-  // from another node, and so must be checked.
-  [[nodiscard]] virtual bool is_valid_outcome(const Outcome& outcome) const {
-    return kv::is_valid_outcome(outcome, false, 1);
-  }
   // Called if the operation was executed, but the client will not get the replies of its commands.
   virtual void on_replies_discarded() {}
 
  private:
   // Saves a copy of an operation that may be forwarded. The copy allows a retry if the receiver is
-  // no longer the leader. Large operations are not saved.
+  // no longer the leader.
   void maybe_save_for_retry(const Operation& operation) {
-    constexpr std::size_t kMaxSavedOperationBytes = 1 << 20;
     if (!requests.should_forward(route)) return;
-    if (TransactionQueue::command_size_bytes(operation.arguments) > kMaxSavedOperationBytes) return;
     set_operation_to_retry(codec::encode(operation));
   }
   void set_operation_to_retry(std::string encoded_operation) {
@@ -173,37 +192,135 @@ class ReplicatedRequest : public Request {
     encoded_retry_operation_ = std::move(encoded_operation);
   }
 
-  // ---- Many shards
-  // Keeps pipelined writes in order. Marks `operation`, so that the shard refuses this write if it
-  // has refused an earlier write from the same connection. Returns false if the write must wait for
-  // earlier requests.
-  [[nodiscard]] bool try_keep_pipeline_order(Operation& operation) {
-    if (operation.type == OperationType::kChangeAclUsers) return true;
-    const bool is_first_in_pipeline =
-        sub_request_receiver != nullptr || requests.is_oldest_in_flight(*this);
-    if (requests.has_earlier_queued_request(*this) ||
-        (route.multi_shard_mask != 0 && !is_first_in_pipeline))
-      return false;
+  // Describes the request to the RequestOrder.
+  void set_access(const Operation& operation) {
+    if (sub_request_receiver != nullptr) return;
+    if (route.multi_shard_mask != 0 || operation.step_budget == StepBudget::kLarge ||
+        operation.type == OperationType::kChangeAclUsers) {
+      access = Access::kExclusive;
+      read_executor_ = nullptr;
+      return requests.delay_later_requests(*this);
+    }
+    access = read_executor_ != nullptr ? Access::kRead : Access::kWrite;
+    publishes_on_apply = has_scripts(operation.type);
+    if (access == Access::kWrite && !requests.order.has_waiting_requests()) return;
+    const bool is_unknown_script = access == Access::kRead && script_id_ != 0 &&
+                                   requests.host.control().script_history.predict(script_id_) !=
+                                       ScriptHistory::Prediction::kReads;
+    can_share_entry =
+        !is_blocking_command() && !is_unknown_script &&
+        requests.can_share_entry(TransactionQueue::command_size_bytes(operation.arguments),
+                                 access == Access::kRead ? carried_reads::kMaxRequestBytes
+                                                         : carried_reads::kMaxWriteBytes);
+  }
+  // Marks `operation`, so that the shard refuses this write if it has refused an earlier write from
+  // the same connection.
+  void mark_for_shard(Operation& operation) {
+    const bool is_first_in_pipeline = requests.order.is_oldest(*this);
+    const bool has_shards = route.routing_epoch != 0 || !requests.routing.is_unsharded_cluster();
+    // With one shard, only a lack of steps causes a refusal.
+    const bool has_budgets = !(is_first_in_pipeline && is_set_or_delete(operation.type)) &&
+                             sub_request_receiver == nullptr &&
+                             requests.host.store().cluster_version() >= ClusterVersion::k1_2;
+    operation.order_check_from_index = {};
+    if (is_first_in_pipeline) {  // no earlier refusal can concern this pipeline
+      Index& last_refused_index = requests.last_refused_write_by_shard[route.group];
+      last_refused_index =
+          std::max(last_refused_index, requests.host.store().known_commit_index(route.group));
+    }
+    if (operation.type == OperationType::kChangeAclUsers || (!has_shards && !has_budgets)) return;
+    if (has_budgets && operation.step_budget == StepBudget::kFull &&
+        !is_set_or_delete(operation.type))
+      operation.step_budget = StepBudget::kSmall;
     operation.routing_epoch = route.routing_epoch;
-    operation.may_wait_for_locks = is_retried_alone() || sub_request_receiver != nullptr;
-    operation.order_check_from_index =
-        is_first_in_pipeline ? Index{} : requests.last_refused_write_by_shard[route.group] + 1;
+    operation.may_wait_for_locks = is_retried_alone() || sub_request_receiver != nullptr ||
+                                   operation.step_budget == StepBudget::kLarge;
+    if (!is_first_in_pipeline)
+      operation.order_check_from_index = requests.last_refused_write_by_shard[route.group] + 1;
     operation.connection_bucket =
         operation.may_wait_for_locks || route.multi_shard_mask != 0
             ? 0
             : 1 + static_cast<std::uint32_t>(requests.session.id %
                                              ShardAccessState::kConnectionBucketCount);
-    if (route.multi_shard_mask == 0) return true;
-    requests.delay_later_requests(*this);
-    if (operation.max_transaction_size_bytes == 0)
+    if (route.multi_shard_mask != 0 && operation.max_transaction_size_bytes == 0)
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
-    return true;
   }
+
+  // ---- Carried reads (kv/carried_reads.hpp)
+  // `operation` then points into `encoded_reads`.
+  void add_carried_reads(Operation& operation, std::vector<std::string>& encoded_reads) {
+    for (Request* read : carried_reads_) {
+      encoded_reads.push_back(read->encode_carried_read());
+      requests.replies.reserve(*read, carried_reads::kMaxReplyBytes / 32);  // see ValueSizeEstimate
+    }
+    operation.carried_reads.assign(encoded_reads.begin(), encoded_reads.end());
+    operation.step_budget = StepBudget::kSmall;
+  }
+  void finish_carried_reads(std::string_view carried_replies) {
+    for (Request* read : std::exchange(carried_reads_, {})) {
+      const std::optional<Outcome> outcome = carried_reads::take_outcome(carried_replies);
+      if (requests.is_disconnected) {
+        requests.finish(*read);
+      } else if (outcome &&
+                 (write_ticket.forwarded_request_id == 0 || read->is_valid_outcome(*outcome))) {
+        read->finish_carried_read(*outcome);
+      } else {
+        read->refuse(Refusal::kOutcomeUnknown);
+      }
+    }
+  }
+
+  // ---- As a read (read_attempt.hpp)
+  void try_as_read(const Operation& operation) {
+    set_operation_to_retry(codec::encode(operation));
+    const DecodedTransaction transaction = *decode_transaction(operation.arguments);
+    requests.mark_next_as_sub_request(*this);
+    auto& attempt = requests.add<ReadAttempt>(
+        script_id_ != 0 ? command : &kReadOnlyTransactionCommand, 0, 0, *read_executor_);
+    if (script_id_ != 0) {
+      attempt.args.assign(transaction.commands[0].args.begin(), transaction.commands[0].args.end());
+    } else {
+      attempt.args = encode_read_only_transaction(transaction);
+    }
+    attempt.route = route;
+    attempt.acl_rules = operation.permissions;
+    attempt.access = Access::kRead;
+    attempt.protocol = resp::Protocol::kResp3;  // as in an Outcome
+    attempt.script_tracking_epoch = script_tracking_epoch;
+    requests.order.replace(*this, attempt);
+    attempt.begin();
+  }
+  [[nodiscard]] Request& parent_request() override { return *this; }
+  void on_reply(std::string attempt_reply, std::optional<Refusal> refusal) override {
+    if (refusal) return refuse(*refusal);
+    const Outcome outcome{Outcome::Kind::kReply, 0, std::move(attempt_reply)};
+    if (outcome.reply == kNeedsLogEntryReply ||
+        outcome.reply.size() > requests.host.limits().max_transaction_size_bytes ||
+        !is_valid_outcome(outcome)) {
+      read_executor_ = nullptr;
+      return restart();
+    }
+    script_tracking_epoch.reset();  // the attempt has tracked the keys
+    on_done(outcome);
+  }
+  void record_script_run(bool needed_log_entry) const {
+    if (script_id_ != 0)
+      requests.host.control().script_history.record(script_id_, needed_log_entry);
+  }
+
+  // ---- Refusals
   void retry_after_shard_refusal(const Outcome& outcome) {
-    if (!codec::decode_operation(outcome.reply)) return refuse(Refusal::kRetry);
+    Result<Operation> operation = codec::decode_operation(outcome.reply);
+    if (!operation || requests.is_disconnected) return on_failed(Refusal::kRetry);
+    for (Request* read : std::exchange(carried_reads_, {}))
+      requests.order.set_state(*read, State::kWaiting);
+    operation->carried_reads.clear();
+    if (outcome.was_slow) slow_attempt_index_ = outcome.detail_as<Index>();
     Index& last_refused_index = requests.last_refused_write_by_shard[route.group];
     last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
-    retry_operation_later(outcome.reply, RetryWaitReason::kKeyLockedOrMoved);
+    retry_operation_later(codec::encode(*operation), slow_attempt_index_
+                                                         ? RetryWaitReason::kSlowWrite
+                                                         : RetryWaitReason::kKeyLockedOrMoved);
   }
   // Saves `encoded_operation`, and queues the request for a retry.
   void retry_operation_later(std::string encoded_operation, RetryWaitReason reason) {
@@ -230,7 +347,11 @@ class ReplicatedRequest : public Request {
   }
 
   const bool may_be_slow_;
-  std::string encoded_retry_operation_;  // the encoded operation, kept for a retry
+  ReadExecutor* read_executor_ = nullptr;  // set while the request is expected to only read
+  std::size_t script_id_ = 0;
+  std::optional<Index> slow_attempt_index_;  // set after the small budget of steps has run out
+  std::vector<Request*> carried_reads_;      // the reads in this write's log entry
+  std::string encoded_retry_operation_;      // the encoded operation, kept for a retry
 };
 
 // A write that consists of a single command.
@@ -290,6 +411,7 @@ class WriteExecutor {
           requests_.add<BlockingRequest<WriteRequest>>(&command, args_bytes, reply_value_count);
       request.route = route;
       request.args.assign(args.begin(), args.end());
+      request.access = Request::Access::kWrite;
       request.register_awaited_keys(*block_timeout_ms);
       if (can_block_without_log_entry(request)) return request.block_on_keys();
       request.propose(std::move(operation));
@@ -313,7 +435,7 @@ class WriteExecutor {
     const bool is_tracking_ready_keys = store.key_change_tracker().start_tracking_ready_keys(group);
     const std::vector<std::string_view> arg_views(request.args.begin(), request.args.end());
     return request.command->consumer_group_of == nullptr &&  // XREADGROUP fails on absent keys
-           is_tracking_ready_keys &&
+           is_tracking_ready_keys && requests_.order.is_oldest(request) &&
            store.can_read_now(group, requests_.last_write_ticket(group), false) &&
            read_executor_.are_keys_absent(request.route,
                                           keys_to_block_on(*request.command, arg_views));
