@@ -10,7 +10,7 @@
 In each round, every system starts with empty data in build/bench/data, is measured idle and under load, loses
 its leader if another node can take over, and stops. All get the same keys, values and number of clients.
 Systems that are not installed are skipped. Writes build/bench/results.json and build/bench/plot.svg.
-Exits with 1 if any answer was wrong. docs/performance.md contains results.
+Then it runs `scripts/bench application`. Exits with 1 if any answer was wrong. docs/performance.md contains results.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ import statistics
 import sys
 import time
 
-from . import peers, report
+from . import application, peers, report
 from .growth import limited
 from .running import OUTPUT, ROOT, generate, machine, profiled
 
@@ -193,4 +193,6 @@ def main(parser):
         print(f"round {number} of {settings.rounds}", flush=True)
         results["rounds"].append({name: measure(kind, settings) for name, kind in kinds.items()})
     conclude(results)
+    if "seshat" in kinds:
+        application.run(settings)
     return 1 if any(load["errors"] for _, load in all_loads(results["rounds"])) else 0

@@ -22,11 +22,12 @@ enum class Operation : std::uint8_t { kSet, kGet, kSetWait };
 struct Options {
   Peer peer = Peer::kResp;
   Operation operation = Operation::kSet;
-  std::vector<std::string> command;  // not empty: it replaces the operation
+  std::vector<std::vector<std::string>> commands;  // not empty: a random one is the operation
   std::string host = "127.0.0.1";
   std::string port = "6379";
   std::size_t clients = 50;
-  std::size_t pipeline = 1;     // requests that a client sends at once; it waits for all replies
+  std::size_t pipeline = 1;  // requests that a client sends at once; it waits for all replies
+  bool refills = false;      // a client replaces each answered request without waiting for the rest
   std::size_t connections = 8;  // etcd only: HTTP/2 connections that the clients share, at most
   std::uint64_t keys = 10'000;
   std::size_t key_size_bytes = 32;
@@ -44,7 +45,9 @@ struct Options {
 inline constexpr std::string_view kUsage =
     R"(usage: bench_load [--peer resp|etcd] [--op set|get|set-wait] [--addr HOST:PORT] [--pids 1,2,3]
   --command HSET,h,KEY,VALUE     resp only: any command instead; a word may end in NUMBER, random below --keys
+                                 if repeated, each request is a random one of these commands
   --clients 50 --pipeline 1      clients, and requests that each sends at once
+  --refill 0                     1: keep --pipeline requests in flight, instead of sending batches
   --connections 8                etcd: HTTP/2 connections that the clients share, at most
   --keys 10000 --key-size 32 --value-size 256 --seed 1
   --warm-up-ms 1000 --duration-ms 5000
@@ -67,6 +70,9 @@ class Workload {
   [[nodiscard]] std::string_view next_key();
   [[nodiscard]] std::string_view next_value();
   [[nodiscard]] std::uint64_t next_number() { return random_() % keys_; }
+  [[nodiscard]] std::size_t next_choice(std::size_t count) {
+    return count == 1 ? 0 : random_() % count;
+  }
   // Requests that may still be sent; with a duration instead of a count there is no end to them.
   [[nodiscard]] bool exhausted() const { return count_ != 0 && sent_ == count_; }
 
@@ -121,6 +127,7 @@ inline void check(const Options& options) {
       options.keys == 0) {
     throw std::invalid_argument("--clients, --pipeline, --connections and --keys are at least 1");
   }
+  if (options.refills && options.rate != 0) throw std::invalid_argument("--refill excludes --rate");
   if (options.key_size_bytes < 20) throw std::invalid_argument("--key-size is at least 20");
   if (options.peer == Peer::kEtcd &&
       (options.pipeline != 1 || options.operation == Operation::kSetWait || options.rate != 0)) {
@@ -154,9 +161,12 @@ inline Options parse_options(const std::vector<std::string>& words) {
       {"--pids",
        [&](const auto&, const auto& text) { options.pids = detail::split_at_commas(text); }},
       {"--command",
-       [&](const auto&, const auto& text) { options.command = detail::split_at_commas(text); }},
+       [&](const auto&, const auto& text) {
+         options.commands.push_back(detail::split_at_commas(text));
+       }},
       {"--clients", number(options.clients)},
       {"--pipeline", number(options.pipeline)},
+      {"--refill", number(options.refills)},
       {"--connections", number(options.connections)},
       {"--keys", number(options.keys)},
       {"--key-size", number(options.key_size_bytes)},

@@ -2,7 +2,8 @@
 //
 // One thread and one epoll for all connections. Each sends a batch of `pipeline` operations in one
 // write, waits for all replies, and sends the next, as redis-benchmark does. With Options::rate, it
-// first waits for its turn. Needs Linux.
+// first waits for its turn. With Options::refills, it replaces each answered operation at once.
+// Needs Linux.
 #ifndef SESHAT_TESTS_BENCH_RESP_LOAD_HPP
 #define SESHAT_TESTS_BENCH_RESP_LOAD_HPP
 
@@ -66,10 +67,9 @@ class RespLoad {
     bool waits_for_room = false;
     std::string in;
     resp::ReplyParser parser;
-    Nanoseconds sent_at = 0;
-    std::size_t waiting = 0;     // operations of the batch that are not answered
-    bool half_answered = false;  // SET was, its WAIT was not
-    bool right = true;           // so far, the operation that is answered next
+    std::deque<Nanoseconds> sent_at;  // of each operation in flight
+    bool half_answered = false;       // SET was, its WAIT was not
+    bool right = true;                // so far, the operation that is answered next
   };
 
   static constexpr Nanoseconds kMostBehind = 10'000'000;
@@ -89,7 +89,7 @@ class RespLoad {
   Workload workload_;
   Descriptor epoll_;
   std::vector<std::unique_ptr<Connection>> connections_;
-  std::deque<Connection*> idle_;  // every reply has arrived
+  std::deque<Connection*> idle_;  // ready to send
   Nanoseconds due_at_ = 0;        // of the next batch; only with a rate
   std::array<char, 1u << 16> buffer_{};
 };
@@ -160,11 +160,11 @@ inline void RespLoad::run(Recorder& recorder) {
       if ((event.events & EPOLLOUT) != 0) flush(connection);
       if ((event.events & ~EPOLLOUT) == 0 || !receive(connection)) continue;
       take_replies(connection, recorder, now_ns());
-      if (connection.waiting == 0) idle_.push_back(&connection);
+      if (connection.sent_at.empty() || options_.refills) idle_.push_back(&connection);
     }
   }
   for (const auto& connection : connections_) {
-    if (connection->waiting != 0) recorder.unanswered(connection->sent_at);
+    if (!connection->sent_at.empty()) recorder.unanswered(connection->sent_at.front());
   }
 }
 
@@ -182,22 +182,22 @@ inline void RespLoad::send_due() {
 }
 
 inline void RespLoad::send_batch(Connection& connection) {
-  connection.out.clear();
-  connection.sent_bytes = 0;
-  for (std::size_t i = 0; i < options_.pipeline && !workload_.exhausted(); ++i) {
+  connection.out.erase(0, std::exchange(connection.sent_bytes, 0));
+  std::size_t in_flight = connection.sent_at.size();
+  for (; in_flight < options_.pipeline && !workload_.exhausted(); ++in_flight) {
     append_operation(connection.out);
-    ++connection.waiting;
   }
-  connection.sent_at = now_ns();
+  connection.sent_at.resize(in_flight, now_ns());
   flush(connection);
 }
 
 inline void RespLoad::append_operation(std::string& out) {
   const std::string_view key = workload_.next_key();
-  if (!options_.command.empty()) {
+  if (!options_.commands.empty()) {
+    const auto& command = options_.commands[workload_.next_choice(options_.commands.size())];
     resp::Writer request(out, resp::Protocol::kResp2);
-    request.array(options_.command.size());
-    for (const std::string& word : options_.command) {
+    request.array(command.size());
+    for (const std::string& word : command) {
       if (word.ends_with("NUMBER")) {
         request.bulk(word.substr(0, word.rfind('N')) + std::to_string(workload_.next_number()));
       } else {
@@ -244,7 +244,7 @@ inline bool RespLoad::receive(Connection& connection) {
 
 inline void RespLoad::take_replies(Connection& connection, Recorder& recorder, Nanoseconds now) {
   std::size_t at = 0;
-  while (connection.waiting != 0) {
+  while (!connection.sent_at.empty()) {
     const resp::Status status = connection.parser.parse(std::string_view(connection.in).substr(at));
     at += connection.parser.consumed();
     if (status == resp::Status::kIncomplete) break;
@@ -256,14 +256,14 @@ inline void RespLoad::take_replies(Connection& connection, Recorder& recorder, N
     connection.half_answered =
         options_.operation == Operation::kSetWait && !connection.half_answered;
     if (connection.half_answered) continue;
-    recorder.answered(connection.sent_at, now, std::exchange(connection.right, true));
-    --connection.waiting;
+    recorder.answered(connection.sent_at.front(), now, std::exchange(connection.right, true));
+    connection.sent_at.pop_front();
   }
   connection.in.erase(0, at);
 }
 
 inline bool RespLoad::is_right(const resp::Value& reply, bool is_wait) const {
-  if (!options_.command.empty()) return reply.kind != resp::Kind::kError;
+  if (!options_.commands.empty()) return reply.kind != resp::Kind::kError;
   if (is_wait) return reply.kind == resp::Kind::kInteger && reply.integer >= 1;
   if (options_.operation != Operation::kGet) {
     return reply.kind == resp::Kind::kSimpleString && reply.text == "OK";
