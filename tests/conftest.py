@@ -12,11 +12,11 @@ import skips
 
 OPTIONS = {
     "catch": (str, "unit, cluster: a test specification of Catch2, such as [raft]"),
-    "seconds": (int, "fuzz, slow, the bank of sql: how long it runs"),
-    "seed": (int, "fuzz, redis, the bank of sql: of the random commands or faults"),
+    "seconds": (int, "fuzz, order, slow, the bank of sql: how long it runs"),
+    "seed": (int, "fuzz, order, redis, the bank of sql: of the random commands or faults"),
     "mb": (int, "backup, the moves of redis, the bank of sql: the size of the data"),
     "nodes": (int, "backup, slow: the size of the cluster"),
-    "count": (int, "redis: the number of random commands, or of keys in a dump; apps: of jobs"),
+    "count": (int, "redis: the number of random commands, or of keys in a dump; apps: of jobs; order: of kills"),
     "round": (int, "redis: only this round of the seed"),
     "family": (str, "redis: only this family of script.txt"),
     "source": (str, "redis: move in from this server, such as redis-7.2, valkey-9.0, or a path"),
@@ -92,7 +92,7 @@ def cleanup(folder):
 
 @pytest.fixture
 def cluster_type():
-    """The folders sql and shards have types of their own."""
+    """The folders order, sql and shards have types of their own."""
     return nodes.Cluster
 
 

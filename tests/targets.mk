@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring page readme redis security shards sql
+SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring order page readme redis security shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
@@ -93,7 +93,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 clients-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 page-test: $(RAFT_PAGE).html
-apps-test $(if $(IS_LONG),shards-test hosts-test): app-packages
+apps-test $(if $(IS_LONG),shards-test hosts-test order-test): app-packages
 app-packages:
 	@scripts/deps.sh --with-apps
 
@@ -175,7 +175,7 @@ coverage:
 	@$(MAKE) VARIANT=coverage CXX=$(CLANGXX) coverage-report
 
 coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $(SHIMS)
-	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging backup clients monitoring redis security shards sql) \
+	@status=0; $(call short_tests,$(call of_programs,$^) $(addprefix tests/,aging backup clients monitoring order redis security shards sql) \
 	  -m 'not long and not alone') || status=$$?; $(PYTHON) scripts/coverage $^; exit $$status
 
 # ---- Everything CI checks ------------------------------------------------------------------------

@@ -1,0 +1,78 @@
+"""What a pipeline orders, and what it costs in log entries and syncs."""
+
+import pytest
+from resp import Connection
+
+from .cluster import STABLE_LEADER, Cluster, info, last_index
+
+pytestmark = [pytest.mark.waits, pytest.mark.xdist_group("order-pipeline")]
+
+SCRIPT = ("EVAL", "return redis.call('GET', KEYS[1])", 1, "key")
+READS = {
+    "get": [("GET", "key")],
+    "script": [SCRIPT],
+    "transaction": [("MULTI",), ("GET", "key"), ("EXEC",)],
+    "watched_transaction": [("WATCH", "key"), ("MULTI",), ("GET", "key"), ("EXEC",)],
+}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3, flags=STABLE_LEADER) as started:
+        yield started
+
+
+@pytest.fixture(params=[0, 1], ids=["leader", "follower"])
+def client(request, cluster, connect):
+    """A client that has used the script before, because storing a script takes a log entry."""
+    connected = connect(cluster.leader_and_others()[request.param])
+    connected("SCRIPT", "LOAD", SCRIPT[1])
+    connected(*SCRIPT)
+    connected("SET", "key", "value")
+    return connected
+
+
+def test_a_message_does_not_overtake_the_write_before_it(cluster, client, connect):
+    subscriber, reader = connect(cluster.leader()), connect(cluster.leader())
+    subscriber("SUBSCRIBE", "changed")
+    for number in range(100):
+        client.send_all([("SET", "key", number), ("PUBLISH", "changed", number)])
+        assert subscriber.result()[2] == reader("GET", "key")
+        assert client.result() == b"OK"
+        client.result()
+
+
+def test_writes_between_reads_share_syncs(cluster, client):
+    leader = cluster.leader()
+    before = info(leader)["store_syncs"]
+    for _ in range(3):
+        assert client.pipeline([("SET", "other", 1), ("GET", "key")] * 100) == [b"OK", b"value"] * 100
+    assert 0 < info(leader)["store_syncs"] - before < 300 / 5
+
+
+@pytest.mark.parametrize("kind", READS)
+def test_reads_make_no_log_entry(cluster, client, kind):
+    leader = cluster.leader()
+    before = last_index(leader)
+    for count in 1, 20:
+        assert client.pipeline(READS[kind] * count)[-1] in (b"value", [b"value"])
+    assert last_index(leader) == before
+
+
+@pytest.mark.parametrize("kind", ["get", "script", "transaction"])
+def test_a_mixed_pipeline_makes_no_more_entries_than_it_has_writes(cluster, client, kind):
+    leader, values, reads = cluster.leader(), [b"%d" % number for number in range(30)], READS[kind]
+    before = last_index(leader)
+    replies = client.pipeline([command for value in values for command in [("SET", "key", value), *reads]])
+    assert replies[len(reads) :: len(reads) + 1] in (values, [[value] for value in values])
+    assert 0 < last_index(leader) - before <= len(values)
+
+
+@pytest.mark.parametrize("read", ["XRANGE stream - + COUNT 0", "XREVRANGE stream + - COUNT 0", "XREAD STREAMS absent 0",
+                                  "ZRANK absent m", "ZRANK absent m WITHSCORE", "ZREVRANK absent m WITHSCORE", "GEOPOS absent m"])  # fmt: skip
+def test_a_read_has_the_same_null_between_writes_and_in_a_transaction(cluster, read):
+    connection, write = Connection(cluster.leader().port), ("SET", "key", 1)
+    connection.call("XADD", "stream", "*", "field", 1)
+    alone = connection.read_all([read.split()])
+    assert connection.read_all([write, read.split(), write]) == b"+OK\r\n" + alone + b"+OK\r\n"
+    assert connection.read_all([("MULTI",), write, read.split(), ("EXEC",)]).endswith(b"+OK\r\n" + alone)

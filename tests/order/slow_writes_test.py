@@ -1,0 +1,78 @@
+"""A write first gets a small budget. If it needs more, it runs again with the whole limit: alone, and only while its client waits."""
+
+import pytest
+from measured import cpu_seconds
+
+from ..shards.cluster import keys_of_shards
+from .cluster import APPLICATIONS, STABLE_LEADER, ErrorReply, info, last_index, resume, suspend, wait_until
+from .pipelines import LARGE_VALUE, SLOW_APPEND
+
+FIRST_BUDGET_STEPS = 30_000_000
+
+
+def loop(steps, key="counter"):
+    return "EVAL", "local n = redis.call('INCR', KEYS[1]) for i = 1, ARGV[1] do end return n", 1, key, steps
+
+
+def script_kill(client):
+    """Returns the first word of the reply."""
+    return client.call("SCRIPT", "KILL")[1].split()[0].decode()
+
+
+def test_a_write_beyond_the_first_budget_runs_once_and_keeps_its_place(start_cluster, connect):
+    client, slow = connect(start_cluster(1).leader()), ("EVAL", SLOW_APPEND, 2, "list", "large", "slow")
+    client("SET", "large", LARGE_VALUE)
+    replies = client.pipeline([("RPUSH", "list", "first"), slow, ("LLEN", "list"), ("RPUSH", "list", "last"), ("LRANGE", "list", 0, -1)])
+    assert replies == [1, 1, 2, 3, [b"first", b"slow", b"last"]]
+    client("CONFIG", "SET", "max-steps-per-write", FIRST_BUDGET_STEPS)
+    with pytest.raises(ErrorReply, match="more steps"):
+        client(*slow)
+
+
+def test_endless_scripts_get_the_whole_limit_only_while_their_clients_wait(start_cluster, connect):
+    limit_steps = 5 * FIRST_BUDGET_STEPS
+    endless = ("EVAL", "redis.call('INCR', KEYS[1]) while redis.call('GET', KEYS[2]) do end", 2, "counter", "lock")
+    node = start_cluster(1, flags=(*APPLICATIONS, f"--limits.max_steps_per_write={limit_steps}")).leader()
+    client, *workers = everyone = [connect(node) for _ in range(6)]
+    client("SET", "lock", LARGE_VALUE)
+    suspend(node)  # so that no script ends before its worker has hung up
+    for worker in workers:
+        worker.send(*endless)
+        worker.close()
+    resume(node)
+    with pytest.raises(ErrorReply, match="more steps"):
+        client(*endless)
+    assert client("INCR", "counter") == 1
+    assert 0.9 * limit_steps < info(node)["applied_steps"] < len(everyone) * FIRST_BUDGET_STEPS + 1.5 * limit_steps
+
+
+def test_reads_and_script_kill_are_answered_while_a_slow_write_runs(start_cluster, connect):
+    """The running script outlasts the test, so no reply can have waited for it."""
+    leader, follower, _ = nodes = start_cluster(3, flags=(*STABLE_LEADER, "--limits.max_steps_per_write=100000000000")).leader_and_others()
+    clients, workers = [connect(node) for node in nodes], [connect(leader), connect(follower)]
+    clients[0].pipeline([("SCRIPT", "LOAD", loop(0)[1]), ("SET", "key", "value")])
+    assert [script_kill(client) for client in clients] == ["NOTBUSY"] * 3
+    first_attempts = last_index(leader) + len(workers)
+    for worker in workers:
+        worker.send(*loop(10**12))
+    wait_until(lambda: first_attempts <= (state := info(leader))["raft_group_1_applied_index"] < state["raft_group_1_commit_index"],
+               "one script runs again, and the other waits")  # fmt: skip
+
+    assert [client("GET", "key") for client in clients] == [b"value"] * 3
+    wait_until(lambda: script_kill(clients[2]) == "OK", "SCRIPT KILL drops the waiting script")
+    (dropped,) = wait_until(lambda: [worker for worker in workers if worker.has_reply()], "its client has a reply")
+    with pytest.raises(ErrorReply, match="killed"):
+        dropped.result()
+    assert [script_kill(client) for client in clients] == ["UNKILLABLE"] * 3
+    assert dropped("GET", "key") == b"value"
+    assert not any(worker.has_reply() for worker in workers)
+
+
+def test_a_transaction_over_shards_commits_although_one_part_takes_three_seconds(start_cluster, connect):
+    node, (slow_key, *quick_keys) = start_cluster(1, shards=3).leader(), keys_of_shards(3)
+    client, sample_steps, before_s = connect(node), 10_000_000, cpu_seconds(node.process.pid)
+    client(*loop(sample_steps))
+    steps = int(3 * sample_steps / (cpu_seconds(node.process.pid) - before_s))
+    replies = client.pipeline([("MULTI",), loop(steps, slow_key), *(("INCR", key) for key in quick_keys), ("EXEC",)])
+    assert replies[-1] == [1, 1, 1]
+    assert client("MGET", slow_key, *quick_keys) == [b"1"] * 3
