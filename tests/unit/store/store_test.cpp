@@ -76,6 +76,7 @@ TEST_CASE("the cluster id is kept", "[store]") {
     node->set_cluster_id("0123456789abcdef0123456789abcdef");
     CHECK(node->identity().cluster_id == "0123456789abcdef0123456789abcdef");
     REQUIRE(eventually([&] { return node->stats().wal_sync_count == 1; }));
+    CHECK(node->stats().oldest_unsynced_write_age_ms == 0);
     MemoryDisk cut = disk.after_cut(0);
     CHECK(Node(cut)->identity() == node->identity());
   }
