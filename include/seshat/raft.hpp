@@ -40,10 +40,15 @@
 // Membership (§6): change_members() adds and removes members through joint consensus. A leader that
 // is no longer a voter steps down.
 //
-// Log compaction (§7): the owner may delete the log on disk up to compactable_index() and then
-// calls compacted(). A peer that needs deleted entries is listed in Ready::snapshots. The owner
-// transfers the snapshot itself. The owner reports the progress with sending_snapshot() and
-// snapshot_ended() on the leader, and with begin_install() and installed() on the follower.
+// Log compaction (§7): once a snapshot of the state machine is on disk, the owner may delete the log
+// up to that snapshot's last entry, and then calls compacted(). A peer that needs deleted entries is
+// listed in Ready::snapshots. The owner transfers the snapshot itself:
+//
+//   the leader's owner                            the follower's owner
+//   sending_snapshot()
+//   send an InstallSnapshot and the data ───────> step() the InstallSnapshot
+//                                                 if begin_install(): store it, call installed()
+//   snapshot_ended(), also after a failure
 //
 // Lost entries (not in the paper): a member that starts from an old copy of its disk lacks entries
 // that it acknowledged. If its leader notices this, the member neither votes nor counts towards
@@ -247,7 +252,8 @@ struct AppendEntriesReply {
 // Leadership transfer (thesis 3.10): the receiver starts an election at once.
 struct TimeoutNow {};
 
-// InstallSnapshot (Figure 13), without the data. The owner transfers the data separately.
+// InstallSnapshot (Figure 13), without the data. Raft never sends it. The owner makes this message
+// while is_leader() is true, with current_term() as its term, and adds the data.
 struct InstallSnapshot {
   Snapshot snapshot;
 };
@@ -321,7 +327,8 @@ struct Restored {
 // ---- Outputs ------------------------------------------------------------------------------------
 
 // A change to the persistent state. Write it atomically, and call synced(id) when it is on disk.
-// `entries` replaces all stored entries from entries.front().index on.
+// `entries` replaces all stored entries from entries.front().index on. Writes must reach the disk
+// in their order.
 struct Write {
   std::uint64_t id = 0;  // the number to pass to synced()
   std::optional<HardState> hard_state;
@@ -553,9 +560,9 @@ class Raft {
   // Aborts if `index` decreases, or has not been in Ready::committed yet.
   void applied(std::uint64_t now_ms, Index index);
 
-  // Answers a Fetch. `entries` must start at Fetch::from, and `prev_log_term` is the term of the
-  // preceding entry. Pass no entries if they could not be read; Raft asks again after the next
-  // heartbeat.
+  // Answers a Fetch. `entries` must start at Fetch::from, and may end early. `prev_log_term` is the
+  // term of the preceding entry, which may be the last one that was compacted. Pass no entries if
+  // they or that term could not be read; Raft then asks again, or asks for a snapshot.
   void fetched(std::uint64_t now_ms, NodeId peer, Term prev_log_term, std::vector<Entry> entries);
 
   // Returns whether this node considers itself the leader. A newer leader may exist, so use read()
@@ -585,7 +592,7 @@ class Raft {
   // initial members must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {
     require(log_.last_index() == Index{}, "a group with entries was bootstrapped");
-    std::sort(voters.begin(), voters.end());
+    sort_and_deduplicate(voters);
     config_.voters = configurations_.back().configuration.voters = std::move(voters);
     update_peers();
   }
@@ -601,7 +608,7 @@ class Raft {
 
   // Returns the index up to which the log on disk may be deleted (§7). An entry is kept until it is
   // applied and no active member needs it. A member is active if it has answered within
-  // keep_log_for_ms.
+  // keep_log_for_ms. Deleting more of the applied log is safe, but causes more snapshots.
   [[nodiscard]] Index compactable_index() const;
   // Reports that old entries were deleted, so that the log on disk begins at `first_index` (§7).
   void compacted(Index first_index) { first_index_ = std::max(first_index_, first_index); }
@@ -616,10 +623,11 @@ class Raft {
   // the snapshot's last entry (Figure 13, step 6), or if the node's data was deleted. Returns false
   // on a leader and while installing.
   [[nodiscard]] bool needs(const Snapshot& snapshot) const;
-  // Begins to install a completely received snapshot (Figure 13). Returns false if the snapshot is
-  // no longer needed. Otherwise the owner must replace the log and the state machine on disk, and
-  // call installed(). Nothing is appended or applied until then. Call take_ready() first: this
-  // function aborts if entries still wait for Ready::write.
+  // Begins to install a completely received snapshot (Figure 13). First pass its InstallSnapshot to
+  // step(), and call take_ready(): this function aborts if entries still wait for Ready::write.
+  // Returns false if the snapshot is no longer needed. Otherwise the owner must finish its earlier
+  // Writes, replace the log and the state machine on disk, and call installed(). Nothing is
+  // appended or applied until then.
   [[nodiscard]] bool begin_install(std::uint64_t now_ms, const Snapshot& snapshot);
   // Reports that the snapshot of begin_install() or begin_drop() is on disk (Figure 13). Aborts if
   // neither was called, or if entries are still being applied.
@@ -963,6 +971,10 @@ class Raft {
   void count_votes(std::uint64_t now_ms);
 
   // Group membership and its changes (§6)
+  static void sort_and_deduplicate(std::vector<NodeId>& nodes) {
+    std::sort(nodes.begin(), nodes.end());
+    nodes.erase(std::unique(nodes.begin(), nodes.end()), nodes.end());
+  }
   [[nodiscard]] bool is_voter() const { return configuration().is_voter(config_.id); }
   [[nodiscard]] bool is_only_voter() const {
     const Configuration& current_config = configuration();
@@ -1045,9 +1057,9 @@ class Raft {
   void process_heartbeat_acks(std::uint64_t now_ms);
   // Sends heartbeats to confirm leadership for the waiting reads, if needed.
   void start_read_round(std::uint64_t now_ms);
-  // Completes the reads that wait for `confirmed_round` or an earlier heartbeat round. Starts a new
-  // round if other reads need it.
-  void confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round);
+  // Completes the reads whose heartbeat round a majority has answered. Starts a new round if other
+  // reads need it.
+  void confirm_reads(std::uint64_t now_ms);
   void fail_waiting_reads() {
     for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
     waiting_reads_.clear();
@@ -1083,9 +1095,11 @@ class Raft {
     return log_.size_bytes() > config_.max_log_memory_size_bytes;
   }
   // Returns the index up to which entries may be applied now. They must be committed and on disk.
+  // So must the term: otherwise a restarted node could follow an older leader that lacks them.
   [[nodiscard]] Index last_appliable_index() const {
-    return snapshot_being_installed_ ? last_applying_index_
-                                     : std::min(commit_index_, durable_index_);
+    return snapshot_being_installed_ || !is_hard_state_durable()
+               ? last_applying_index_
+               : std::min(commit_index_, durable_index_);
   }
   [[nodiscard]] bool is_reachable(const Peer& peer) const {
     return timeout_clock_at_tick_ms_ - peer.last_contact_at_ms <= config_.election_timeout_max_ms;
@@ -1277,7 +1291,11 @@ inline Raft::Raft(Config config, Restored restored, std::uint64_t now_ms)
   require(log_.knows(restored.applied_index), "the applied index is outside the log");
   commit_index_ = std::max(commit_index_, std::min(restored.hard_state.commit, log_.last_index()));
   leader_match_index_ = commit_index_;
-  std::sort(config_.voters.begin(), config_.voters.end());
+  sort_and_deduplicate(config_.voters);
+  // With less variation, nodes could always time out on the same tick and split the vote.
+  config_.election_timeout_max_ms =
+      std::max(config_.election_timeout_max_ms,
+               config_.election_timeout_min_ms + 2 * config_.tick_interval_ms);
   if (restored.configuration_index == Index{}) restored.configuration.voters = config_.voters;
   configurations_.push_back({restored.configuration_index, std::move(restored.configuration)});
   for (Index i = log_.base_index() + 1; i <= log_.last_index(); ++i) {
@@ -1484,13 +1502,11 @@ inline bool Raft::disk_stalled() const {
          size_bytes / kSlowDiskBytesPerMs;
 }
 
-// Restarts the election timer with a random timeout (§5.2). The possible timeouts span at least two
-// ticks. With less variation, nodes could always time out on the same tick and split the vote.
+// Restarts the election timer with a random timeout (§5.2).
 inline void Raft::reset_election_timer(std::uint64_t now_ms) {
   election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
   const std::uint64_t timeout_range_ms =
-      std::max(config_.election_timeout_max_ms - config_.election_timeout_min_ms,
-               2 * config_.tick_interval_ms);
+      config_.election_timeout_max_ms - config_.election_timeout_min_ms;
   election_timeout_ms_ = config_.election_timeout_min_ms + random_() % (timeout_range_ms + 1);
 }
 
@@ -1874,8 +1890,8 @@ inline Proposed Raft::propose(std::uint64_t, Payload data) {
 
 inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
                                      std::vector<NodeId> learners) {
-  std::sort(voters.begin(), voters.end());
-  std::sort(learners.begin(), learners.end());
+  sort_and_deduplicate(voters);
+  sort_and_deduplicate(learners);
   const Configuration& current_config = configuration();
   if (role_ != Role::kLeader) return {ProposeStatus::kNotLeader, {}, {}};
   if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
@@ -1958,11 +1974,11 @@ inline void Raft::replicate(Peer& peer) {
   const Index last_index_to_send = last_sendable_index();
   while (peer.next_index <= last_index_to_send && peer.fetch_first_index == Index{} &&
          !peer.is_probe_pending && !peer.needs_snapshot &&
-         peer.inflight_size_bytes < config_.max_inflight_size_bytes) {
+         (peer.inflight_appends.empty() ||
+          peer.inflight_size_bytes < config_.max_inflight_size_bytes)) {
     const Index prev_index = peer.next_index - 1;
     if (!log_.knows(prev_index)) {
-      // Send a snapshot if the entry at `prev_index` was compacted: AppendEntries needs its term.
-      if (first_index_ > Index{1} && prev_index < first_index_) return schedule_snapshot(peer);
+      if (peer.next_index < first_index_) return schedule_snapshot(peer);
       peer.fetch_first_index = peer.next_index;
       peer.fetch_last_index = log_.base_index();
       log_fetch_requests_.push_back(
@@ -2035,7 +2051,12 @@ inline void Raft::fetched(std::uint64_t, NodeId peer_id, Term prev_log_term,
   if (peer == nullptr || peer->fetch_first_index == Index{}) return;
   if (!entries.empty() && entries.front().index != peer->fetch_first_index) return;  // stale result
   const Index from_index = std::exchange(peer->fetch_first_index, Index{});
-  if (role_ != Role::kLeader || entries.empty() || peer->needs_snapshot) return;
+  if (role_ != Role::kLeader || peer->needs_snapshot) return;
+  // An owner need not keep the term of its last compacted entry.
+  const bool follows_compacted_entry = from_index > Index{1} && from_index <= first_index_;
+  if (follows_compacted_entry && (entries.empty() || prev_log_term == Term{}))
+    return schedule_snapshot(*peer);
+  if (entries.empty()) return;
   // The peer may have advanced in the meantime; send only what it still needs next.
   if (from_index == peer->next_index) {
     std::erase_if(entries,
@@ -2061,6 +2082,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   process_heartbeat_acks(now_ms);
   if (reply.success) {
     advance_match_index(peer, reply);
+    confirm_reads(now_ms);
   } else if (proves_lost_entries(peer, reply)) {
     restart_replication(now_ms, peer, reply);
   } else if (reply.is_empty && peer.match_index == Index{}) {
@@ -2460,6 +2482,7 @@ inline void Raft::synced(std::uint64_t now_ms, std::uint64_t write_id) {
   end_catch_up_if_done();
   if (role_ == Role::kLeader) {
     advance_commit();
+    confirm_reads(now_ms);
   } else if (leader_ != NodeId{} && leader_ != config_.id) {
     acknowledge_append();
   }
@@ -2571,13 +2594,17 @@ inline void Raft::process_heartbeat_acks(std::uint64_t now_ms) {
   lease_until_ms_ =
       confirmed_round_sent_at_ms_ + std::min(config_.lease_ms, min_vote_withhold_ms * 85 / 100);
   election_timer_started_at_ms_ = timeout_clock_ms(now_ms);
-  confirm_reads(now_ms, majority_acked_round);
+  confirm_reads(now_ms);
 }
 
-inline void Raft::confirm_reads(std::uint64_t now_ms, std::uint64_t confirmed_round) {
+// A read also waits until its index is committed. Otherwise the next leader could have a shorter
+// log, and the owner would wait for an index that no entry has.
+inline void Raft::confirm_reads(std::uint64_t now_ms) {
+  const std::uint64_t confirmed_round = last_sent_round_ - unconfirmed_rounds_.size();
   while (!waiting_reads_.empty()) {
     const WaitingRead& read = waiting_reads_.front();
     if (read.confirming_round == 0 || read.confirming_round > confirmed_round) break;
+    if (read.read_index > commit_index_) break;
     read_results_.push_back({read.id, true, read.read_index, read.confirming_round});
     waiting_reads_.pop_front();
   }

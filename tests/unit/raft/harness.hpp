@@ -530,7 +530,7 @@ class Cluster {
     for (const NodeId peer : ready.snapshots) send_snapshot(n, peer);
     for (const Fetch& fetch : ready.fetches) {
       const std::size_t from = fetch.from.value;
-      if (n.log_first > 1 && from <= n.log_first) fail("entries were asked for that were cut off");
+      if (from < n.log_first) fail("entries were asked for that were cut off");
       const std::size_t to = std::min({n.log.size(), from + 2, std::size_t{fetch.to.value}});
       const Term prev_term = from == 1 ? Term{} : n.log[from - 2].term;
       n.raft->fetched(clock(n), fetch.peer, prev_term,

@@ -369,9 +369,11 @@ TEST_CASE("a read waits for the no-op of the term, also with a lease (§8)", "[r
   REQUIRE(leader.raft.read(leader.now, 7));  // round 2 goes out for it
   leader.ack(2, 2, 2);
   leader.drain();
+  CHECK(leader.reads.empty());  // the next leader may have no entry 3
+  leader.ack(2, 3, 2);
+  leader.drain();
   REQUIRE(leader.reads.size() == 1);
   CHECK(leader.reads[0].index == Index{3});
-  leader.ack(2, 3, 2);
   CHECK(leader.raft.lease_read(leader.now) == Index{3});
 }
 

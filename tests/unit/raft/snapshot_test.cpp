@@ -93,9 +93,14 @@ TEST_CASE("what the disk still has is fetched: the entry before it counts too",
   REQUIRE(leader.fetches.size() == 1);
   CHECK(leader.fetches[0].from == Index{9});
   Solo other = cut_leader();
-  refuse(other, 3, 9, 8);  // the term of entry 7 is known to nobody any more
-  CHECK(other.fetches.empty());
-  CHECK(other.snapshots.size() == 1);
+  refuse(other, 3, 9, 8);  // only the owner may know the term of entry 7
+  CHECK(other.snapshots.empty());
+  REQUIRE(other.fetches.size() == 1);
+  const Term known_term{GENERATE(0U, 1U)};
+  other.raft.fetched(other.now, NodeId{3}, known_term,
+                     {{Term{1}, Index{8}, EntryType::kNoOp, nullptr}});
+  CHECK(other.sent<AppendEntries>().size() == known_term.value);
+  CHECK(other.snapshots.size() == 1 - known_term.value);
 }
 
 TEST_CASE("the log is kept for whoever can be reached, and for nobody else", "[raft][snapshot]") {
