@@ -38,6 +38,7 @@ def test_endless_scripts_get_the_whole_limit_only_while_their_clients_wait(start
     suspend(node)  # so that no script ends before its worker has hung up
     for worker in workers:
         worker.send(*endless)
+        worker.send("PUBLISH", "done", 1)
         worker.close()
     resume(node)
     with pytest.raises(ErrorReply, match="more steps"):
@@ -76,3 +77,14 @@ def test_a_transaction_over_shards_commits_although_one_part_takes_three_seconds
     replies = client.pipeline([("MULTI",), loop(steps, slow_key), *(("INCR", key) for key in quick_keys), ("EXEC",)])
     assert replies[-1] == [1, 1, 1]
     assert client("MGET", slow_key, *quick_keys) == [b"1"] * 3
+
+
+def test_a_client_that_hangs_up_leaves_no_gap_in_its_pipeline(start_cluster, connect):
+    """A slow command still runs. A slow script does not, and then nothing after it does."""
+    node = start_cluster(1).leader()
+    client, producer = connect(node), connect(node)
+    large = "MSET", *(word for number in range(40_000) for word in (number, 1))
+    for command in large, ("SET", "first", 1), loop(2 * FIRST_BUDGET_STEPS), ("SET", "second", 1), ("PING",):
+        producer.send(*command)
+    assert producer.hang_up() == b"+OK\r\n+OK\r\n-ERR a slow script needs an open connection; nothing was done\r\n"
+    assert client("MGET", 39_999, "first", "counter", "second") == [b"1", b"1", None, None]

@@ -32,6 +32,11 @@ class Connection:
         self._reader.close()
         self._socket.close()
 
+    def hang_up(self):
+        """Closes the sending side, and returns all that still arrives."""
+        self._socket.shutdown(socket.SHUT_WR)
+        return self._reader.read()
+
     def send(self, *args):
         self.send_bytes(encode(args))
 

@@ -5,6 +5,8 @@
 #ifndef SESHAT_SERVER_CLIENT_HPP
 #define SESHAT_SERVER_CLIENT_HPP
 
+#include <poll.h>
+
 #include <asio/ip/tcp.hpp>
 #include <atomic>
 #include <cstddef>
@@ -162,6 +164,15 @@ struct Client final : ClientSocket {
     stats.bytes_written += shared_message ? shared_message->size() : send_buffer.size();
     ++stats.socket_writes;
     if (io_thread != nullptr) ++stats.threaded_writes;
+  }
+  // Returns whether the client has closed its sending side. Linux knows it before the input is read.
+  [[nodiscard]] bool has_hung_up() {
+    if (is_closed || has_received_eof) return true;
+#ifdef POLLRDHUP
+    pollfd descriptor{socket.native_handle(), POLLRDHUP, 0};
+    if (poll(&descriptor, 1, 0) == 1) return true;
+#endif
+    return false;
   }
   // Returns whether the input buffer or the socket has unprocessed bytes from the client.
   [[nodiscard]] bool has_unprocessed_input() const {

@@ -210,6 +210,10 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
     const auto found = clients_.find(connection_id);
     if (found != clients_.end()) add_to_serve_queue(found->second);
   }
+  [[nodiscard]] bool has_hung_up(std::uint64_t connection_id) const override {
+    const auto found = clients_.find(connection_id);
+    return found != clients_.end() && found->second->has_hung_up();
+  }
   [[nodiscard]] bool is_under_client_memory_limit() const override {
     return client_memory_limit_bytes_ == 0 || memory_bytes() <= client_memory_limit_bytes_;
   }

@@ -71,6 +71,8 @@ class ConnectionHost {
   virtual void schedule_connection(std::uint64_t connection_id) = 0;
   // Returns whether clients are within their memory limit. If not, reads wait for a loop iteration.
   [[nodiscard]] virtual bool is_under_client_memory_limit() const { return true; }
+  // Returns whether the client has closed its sending side, even if some of its input is unread.
+  [[nodiscard]] virtual bool has_hung_up(std::uint64_t /*connection_id*/) const { return false; }
   // Returns the maximum size of a reply.
   [[nodiscard]] virtual std::size_t max_reply_bytes() const { return 256U << 20; }
   // Updates the permissions of all clients, after log entries have changed ACL users.
@@ -367,6 +369,14 @@ class InFlightRequests {
                    Arguments&&... arguments);
   // Completes the request's reply and records its statistics. This may delete `request`.
   void finish(Request& request);
+  // Like finish(), but drops the rest of the pipeline, and closes the connection.
+  void finish_as_last(Request& request) {
+    session.close_after_reply = true;
+    for (auto position = replies.added_count(); &replies.at(position) != &request; --position)
+      replies.at(position).discards_remaining_output = true;
+    drop_waiting_requests_from(request);
+    finish(request);
+  }
   // Calls `write_reply(std::string&)` to produce a complete reply, which is sent after all earlier
   // replies. Set `is_push_reply` for replies that CLIENT REPLY can't suppress, such as SUBSCRIBE's.
   template <class WriteReply>

@@ -134,10 +134,11 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   // Retries the write `operation`, after routing it again with the current shard map.
   void reroute_and_propose(Operation operation) {
     if (requests.is_disconnected) return requests.finish(*this);
-    // A slow write delays all others, so it runs only for a client that still waits.
-    if (slow_attempt_index_ && requests.has_input_ended) {
-      writer().error("ERR a slow write needs an open connection; nothing was done");
-      return requests.finish(*this);
+    // A script may be endless, so it gets the large budget only for a client that still waits.
+    if (slow_attempt_index_ && has_scripts(operation.type) &&
+        (requests.has_input_ended || requests.host.has_hung_up(requests.session.id))) {
+      writer().error("ERR a slow script needs an open connection; nothing was done");
+      return requests.finish_as_last(*this);
     }
     if (slow_attempt_index_) operation.step_budget = StepBudget::kLarge;
     operation.first_attempt_index = slow_attempt_index_.value_or(Index{});
