@@ -88,3 +88,17 @@ def test_a_client_that_hangs_up_leaves_no_gap_in_its_pipeline(start_cluster, con
         producer.send(*command)
     assert producer.hang_up() == b"+OK\r\n+OK\r\n-ERR a slow script needs an open connection; nothing was done\r\n"
     assert client("MGET", 39_999, "first", "counter", "second") == [b"1", b"1", None, None]
+
+
+def test_a_follower_answers_reads_while_it_is_one_slow_write_behind(start_cluster, connect):
+    leader, follower, _ = start_cluster(3, flags=(*STABLE_LEADER, "--limits.max_steps_per_write=100000000000")).leader_and_others()
+    worker, reader = connect(leader), connect(follower)
+    reader("SET", "key", "value")
+    suspend(follower)
+    worker(*loop(5 * FIRST_BUDGET_STEPS))
+    first_index = last_index(leader)
+    worker.send(*loop(10**12))
+    wait_until(lambda: info(leader)["raft_group_1_commit_index"] > first_index + 1, "the second script runs again")
+    resume(follower)
+    assert reader("GET", "counter") == b"1"
+    assert info(follower)["raft_group_1_applied_index"] < first_index

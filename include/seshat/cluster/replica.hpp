@@ -93,11 +93,15 @@ class Replica {
   // suspended for up to `duration_ms`.
   void expect_slow_entry(Index index, const std::atomic<std::uint64_t>& executed_index,
                          std::uint64_t duration_ms) {
+    previous_slow_entry_index_ = last_applied_slow_entry_index();
     slow_entry_ = {raft_.current_term(), index};
     executed_index_ = &executed_index;
     timeouts_resume_at_ms_ = dependencies_.clock.now_ms() + duration_ms + request_timeout_ms_;
   }
-  [[nodiscard]] Index slow_entry_index() const { return slow_entry_.index; }
+  [[nodiscard]] Index last_applied_slow_entry_index() const {
+    return slow_entry_.index <= raft_.last_applied() ? slow_entry_.index
+                                                     : previous_slow_entry_index_;
+  }
 
   // Sets the callback for applied entries whose Outcome has an origin.
   void set_origin_handler(std::function<void(Index, const Outcome&)> handler) {
@@ -489,6 +493,7 @@ class Replica {
   Index outcomes_known_after_ = raft_.last_applied();
   // See expect_slow_entry()
   raft::Position slow_entry_;
+  Index previous_slow_entry_index_;
   const std::atomic<std::uint64_t>* executed_index_ = nullptr;
   std::uint64_t timeouts_resume_at_ms_ = 0;
 

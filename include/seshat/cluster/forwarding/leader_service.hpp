@@ -233,8 +233,7 @@ class LeaderService {
     ForwardedReply reply;
     reply.index = replica.raft().last_applied();
     replica.send_commit_index(incoming.from);
-    if (replica.slow_entry_index() <= reply.index)
-      reply.slow_entry_index = replica.slow_entry_index();
+    reply.slow_entry_index = replica.last_applied_slow_entry_index();
     reply.time_ms = host_.leader_clock_ms(incoming.group);
     finish_incoming_request(incoming, std::move(reply));
   }
