@@ -67,6 +67,10 @@ def test_reads_and_script_kill_are_answered_while_a_slow_write_runs(start_cluste
     assert [script_kill(client) for client in clients] == ["UNKILLABLE"] * 3
     assert dropped("GET", "key") == b"value"
     assert not any(worker.has_reply() for worker in workers)
+    before = last_index(leader)
+    dropped.send(*loop(10**12))
+    wait_until(lambda: last_index(leader) > before, "another first attempt is in the log")
+    assert script_kill(clients[0]) == "OK"
 
 
 def test_a_transaction_over_shards_commits_although_one_part_takes_three_seconds(start_cluster, connect):

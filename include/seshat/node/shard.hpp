@@ -317,6 +317,7 @@ class Shard final : public Group {
   // The applied index when applied_entries_per_sec_ was last computed.
   Index last_sampled_applied_index_;
   std::uint64_t applied_entries_per_sec_ = 0;
+  Index last_script_attempt_index_;  // the last script with StepBudget::kSmall
   Term last_term_as_leader_;
   std::uint64_t started_at_ms_ = 0;
   std::uint64_t leadership_ended_at_ms_ = 0;
@@ -336,7 +337,10 @@ inline Index Shard::propose(Operation operation, Waiter& waiter) {
     return {};
   }
   if (operation.type == OperationType::kDropSlowWrites && raft().is_leader()) {
-    waiter.on_done(lock_queue_.drop_slow_writes(raft().log().last_index()));
+    Outcome outcome = lock_queue_.drop_slow_writes(raft().log().last_index());
+    // A script in its first attempt is dropped when it asks for the large budget.
+    if (last_script_attempt_index_ > raft().last_applied()) ++outcome.integer;
+    waiter.on_done(outcome);
     return {};
   }
   if (LockQueue::is_required_for(operation) && raft().is_leader())
@@ -349,6 +353,8 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
   if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
   const Index index = replica_->propose(codec::encode(operation), waiter);
+  if (operation.step_budget == StepBudget::kSmall && has_scripts(operation.type))
+    last_script_attempt_index_ = index;
   if (operation.step_budget == StepBudget::kLarge && index != Index{})
     replica_->expect_slow_entry(
         index, state_machine_.executed_index(),

@@ -48,9 +48,7 @@ class ScriptKillRequest final : public Request {
     if (has_dropped_any_) {
       writer().simple_string("OK");
     } else if (is_any_running_) {
-      writer().error(
-          "UNKILLABLE a slow write is in the log; it ends at limits.max_steps_per_write at the "
-          "latest");
+      writer().error("UNKILLABLE a slow write is in the log; only its limit of steps can stop it");
     } else {
       writer().error("NOTBUSY No scripts in execution right now.");
     }
