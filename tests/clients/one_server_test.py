@@ -110,5 +110,17 @@ def test_the_stored_notifications_override_the_file_after_a_restart(start_cluste
     assert key_event_settings(cluster) == {"xE"}
 
 
+def test_a_setting_that_has_timed_out_is_given_up(start_cluster):
+    cluster = start_cluster(3, "--applications")
+    cluster.await_newest_version()
+    *others, follower = leader_first(cluster)
+    client = Connection(follower.port)
+    assert client.call("CONFIG", "SET", "notify-keyspace-events", "xE") == OK
+    for node in others:
+        node.kill()
+    assert b"timeout" in client.read_all([("CONFIG", "SET", "notify-keyspace-events", "")])
+    assert eventually(lambda: key_event_settings(cluster) == {"xE"})
+
+
 def test_each_node_has_its_own_range_of_client_ids(cluster):
     assert [plain(ask(node.port, "CLIENT", "ID")) // 10**12 for node in cluster.running()] == [0, 1, 2]

@@ -8,7 +8,8 @@
 //     ^                       │ refused                   until all nodes have applied the value
 //     └───────────────────────┘
 //
-// A change stays on this node until the cluster has a leader and the version 1.2.
+// A change stays on this node until the cluster has the version 1.2. From then on, it is given up
+// after kTimeoutMs, because it could overwrite a newer value.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_PUBSUB_KEY_EVENT_SETTING_HPP
@@ -39,6 +40,7 @@ class KeyEventSetting {
   }
   void change(std::string_view letters) {
     ++change_count_;
+    give_up_at_ms_.reset();
     wanted_letters_.clear();
     for (const char letter : letters) {  // without repetitions, the log entry is always small
       if (wanted_letters_.find(letter) == std::string::npos) wanted_letters_ += letter;
@@ -57,6 +59,11 @@ class KeyEventSetting {
   void poll(ReplicatedStore& store) {
     if (finished_count_ == change_count_ && waits_.empty()) return;
     const bool can_store = store.cluster_version() >= ClusterVersion::k1_2;
+    if (can_store && !give_up_at_ms_) give_up_at_ms_ = server_.now_ms() + kTimeoutMs;
+    if (can_store && state_ == State::kIdle && server_.now_ms() >= *give_up_at_ms_) {
+      finished_count_ = change_count_;
+      for (const Wait& wait : std::exchange(waits_, {})) wait.done(false);
+    }
     if (can_store && server_.now_ms() >= retry_at_ms_) {
       if (state_ == State::kCommitted) query_peers();
       if (state_ == State::kIdle && finished_count_ < change_count_) propose(store);
@@ -128,6 +135,7 @@ class KeyEventSetting {
   std::uint64_t proposed_count_ = 0;
   std::uint64_t finished_count_ = 0;
   std::uint64_t retry_at_ms_ = 0;
+  std::optional<std::uint64_t> give_up_at_ms_;
   std::uint64_t peer_deadline_ms_ = 0;
   std::deque<Wait> waits_;  // oldest first; at most one for each connection
   CallbackWaiters waiters_;

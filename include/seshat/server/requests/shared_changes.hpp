@@ -34,7 +34,8 @@ inline void run_key_event_setting_change(InFlightRequests& requests, const Comma
   server.when_key_event_setting_is_shared([&request](bool is_shared) {
     if (!is_shared) {
       request.reply.clear();
-      request.writer().error("ERR timeout: only this node has the new settings so far");
+      request.writer().error(
+          "ERR timeout: the other nodes may lack the new notify-keyspace-events; set it again");
     }
     request.requests.finish(request);
   });
