@@ -86,6 +86,15 @@ def test_publish_counts_the_subscribers_of_all_nodes(cluster, prefix, name, publ
     assert eventually(lambda: publisher.call(publish, "news", "x") == (":", 0))
 
 
+def test_pubsub_counts_all_nodes_inside_multi(cluster):
+    client, subscriber = (Connection(node.port) for node in cluster.running()[:2])
+    subscriber.call("SUBSCRIBE", "inside")
+    for command in "MULTI", "PUBSUB NUMSUB inside", "PUBSUB CHANNELS in*", "PUBSUB CHANNELS out*":
+        client.call(*command.split())
+    assert plain(client.call("EXEC")) == [["inside", 1], ["inside"], []]
+    subscriber.close()
+
+
 def key_event_settings(cluster):
     replies = [ask(node.port, "CONFIG", "GET", "notify-keyspace-events") for node in cluster.running()]
     return {reply and plain(reply)[1] for reply in replies}

@@ -285,6 +285,10 @@ class ServerControl {
       const std::function<void(const EncodedPeerResponses&)>& on_responses) {
     on_responses({});
   }
+  // Returns this node's copy of the other nodes' subscriber counts, or null.
+  [[nodiscard]] virtual const SubscriberCountExchange* copied_subscriber_counts() const {
+    return nullptr;
+  }
 };
 
 // Returns all commands, sorted by name. Defined in server/commands.hpp.

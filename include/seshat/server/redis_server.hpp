@@ -278,6 +278,9 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
       const std::function<void(const EncodedPeerResponses&)>& on_responses) override {
     node_->pubsub_relay().query_peer_subscriber_counts(encoded_request, on_responses);
   }
+  [[nodiscard]] const SubscriberCountExchange* copied_subscriber_counts() const override {
+    return &node_->pubsub_relay().subscriber_counts();
+  }
 
   [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
 

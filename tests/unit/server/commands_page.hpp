@@ -39,8 +39,8 @@ inline std::string_view notes_on(std::string_view group) {
   if (group == "pubsub") {
     return R"(
 A message reaches the clients that have subscribed and read fast enough, on all nodes, at most once.
-[consistency.md](consistency.md#publishsubscribe) says what is promised. `PUBLISH` counts the clients of its own
-node, as in Redis Cluster. So does `PUBSUB`, except for
+[consistency.md](consistency.md#publishsubscribe) says what is promised. `PUBLISH` and `PUBSUB` count the clients of their own
+node, as in Redis Cluster, except for
 [applications that know one server](guide.md#applications-that-were-written-for-redis): they get the counts of all
 nodes. Inside `MULTI`, `SUBSCRIBE` and `PUBLISH` take effect when the transaction has been applied.
 )";

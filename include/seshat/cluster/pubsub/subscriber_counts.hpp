@@ -102,6 +102,18 @@ class SubscriberCountExchange {
     }
     return receivers;
   }
+  [[nodiscard]] std::uint64_t remote_count(SubscriptionKind kind, std::string_view name) const {
+    return count_remote_receivers(kind, name, 0).count;
+  }
+  // Calls `visit(name)` for each name of this kind on each other node.
+  template <class Visit>
+  void for_each_remote_name(SubscriptionKind kind, Visit visit) const {
+    for (const auto& [node, table] : remote_tables_) {
+      for (const auto& [key, count] : table.counts) {
+        if (key.starts_with(static_cast<char>(kind))) visit(std::string_view(key).substr(1));
+      }
+    }
+  }
 
   // ---- Events
   void receive(NodeId from, const PubSubMessage& message) {

@@ -247,13 +247,32 @@ inline void reply_subscriber_counts(Args args, std::optional<SubscriberCounts> l
   }
 }
 
-// Handles any subcommand of PUBSUB, counting only the clients of this node.
+// Adds the other nodes' subscribers to `counts`. Returns false if glob matching takes too long.
+inline bool try_add_copied_counts(const SubscriberCountExchange& copy, Args args,
+                                  SubscriberCounts& counts) {
+  const detail::SubcommandSpec& subcommand = *detail::find_pubsub_subcommand(args);
+  if (!subcommand.takes_glob_pattern) {
+    for (auto& [name, count] : counts) count += copy.remote_count(subcommand.kind, name);
+    return true;
+  }
+  GlobMatcher glob(GlobMatcher::kMaxStepsOnEventLoop);
+  copy.for_each_remote_name(subcommand.kind, [&](std::string_view name) {
+    if (args.size() == 2 || glob.matches(args[2], name)) counts.emplace(name, 1);
+  });
+  return !glob.is_over_step_limit();
+}
+
+// Handles any subcommand of PUBSUB without asking other nodes, as inside MULTI.
 inline void pubsub(const LocalCall& call) {
   const detail::SubcommandSpec& subcommand = *detail::find_pubsub_subcommand(call.args);
   if (subcommand.takes_glob_pattern && call.args.size() > 3)
     return call.reply_subcommand_arity_error();
-  reply_subscriber_counts(call.args, count_local_subscribers(call.server.subscriptions, call.args),
-                          {}, call.reply());
+  auto counts = count_local_subscribers(call.server.subscriptions, call.args);
+  const SubscriberCountExchange* copy = call.server.copied_subscriber_counts();
+  if (counts && copy != nullptr && call.server.acts_as_one_server(call.session) &&
+      !try_add_copied_counts(*copy, call.args, *counts))
+    counts.reset();
+  reply_subscriber_counts(call.args, std::move(counts), {}, call.reply());
 }
 
 // Returns this node's subscriber counts for another node's PUBSUB request. `encoded_request` comes
