@@ -339,7 +339,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_setting<&Config::Client::follower_reads, kFollowerReadModes>(
         "client.follower_reads", "reads on a follower after READONLY"),
     define_setting<&Config::Client::on_unknown_outcome, kUnknownOutcomePolicies>(
-        "client.on_unknown_outcome", "what clients get if the leader dies before it answers"),
+        "client.on_unknown_outcome", "what clients get if a write may or may not have committed"),
     define_setting<&Config::Client::pipeline_order, kPipelineOrders>(
         "client.pipeline_order", "whether pipelined requests to different shards keep their order"),
     define_setting<&Config::Client::master_names>("client.master_names",
