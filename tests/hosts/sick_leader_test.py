@@ -4,6 +4,7 @@ import os
 import time
 
 import pytest
+import redis
 from waiting import eventually
 
 from .cluster import FOUNDERS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
@@ -14,12 +15,16 @@ pytestmark = pytest.mark.waits
 
 def test_a_leader_whose_large_packets_are_lost_gives_way(network):
     leader, follower, _ = leader_first(await_ready(start_three(network)))
-    leader.client().set("small", 1)
+    cluster_client = leader.client()
+    cluster_client.execute_command("CLUSTER", "SLOTS")
+    cluster_client.set("small", 1)
     ip("link set eth0 gso_max_segs 1", inside=[leader.host.enter])
     ip(f"link set host{leader.host.number} mtu 1400")  # this end of the cable drops them in silence
     began = time.monotonic()
     connection = leader.client().connection_pool.get_connection("")
     connection.send_command("APPEND", "large", os.urandom(4000))
+    with pytest.raises(redis.RedisError):  # a cluster client can find the next leader itself
+        cluster_client.set("other", os.urandom(4000))
     assert leader.logs("its entries do not")
     assert time.monotonic() - began < 5
     assert eventually(lambda: follower.of_groups("leader")[1] not in (0, leader.id))

@@ -518,6 +518,8 @@ TEST_CASE("messages at the queue's bound are lost and counted") {
   }
   CHECK(link.stats().queued_message_count == 10);
   CHECK(link.stats().dropped_message_count == 15);
+  std::size_t size_bytes = 0;
+  CHECK(link.take_next_frame(size_bytes).value().messages.size() == 10);
 }
 
 TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for") {

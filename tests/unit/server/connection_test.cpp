@@ -1210,7 +1210,16 @@ TEST_CASE("queued commands and watched keys count as memory until EXEC is done",
   CHECK(client.connection.memory_bytes() < 1000);
 }
 
-// Its bytes stay in the input: without this the server would read on, and on.
+TEST_CASE("the client is not read from while many writes wait for a read", "[connection]") {
+  Client client;
+  client.db.has_lease = false;
+  client.send("GET a\r\n");
+  const std::string write = bulk_command({"SET", "k", std::string(50'000, 'v')});
+  for (int i = 0; i < 100 && client.connection.can_process_input(); ++i) client.send(write);
+  CHECK(!client.connection.can_process_input());
+  CHECK(client.db.proposed.empty());
+}
+
 TEST_CASE("a write starts when all reads before it have ended, however they end", "[connection]") {
   Client client;
   client.db.has_lease = false;
