@@ -28,9 +28,10 @@
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 
 // 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
-//    script/: Lua.
+//    script/: Lua. service/: a small Raft service for other programs; the server does not use it.
 #include "seshat/cluster/event_writer.hpp"  // reports the activity of Raft groups as events
 #include "seshat/script.hpp"                // scripts in Lua, as Redis runs them
+#include "seshat/service.hpp"               // replicates a state machine of your own
 #include "seshat/sql.hpp"
 
 // 4. Keys and their commands, the disk, and the network between nodes.

@@ -30,6 +30,8 @@ void records(std::string_view input);
 void resp(std::string_view input);
 void restore(std::string_view input);
 void script(std::string_view input);
+void service_log(std::string_view input);
+void service_packets(std::string_view input);
 void toml(std::string_view input);
 
 struct Target {
@@ -49,6 +51,8 @@ inline constexpr std::array kTargets = {
     Target{"resp", &resp},
     Target{"restore", &restore},
     Target{"script", &script},
+    Target{"service-log", &service_log},
+    Target{"service-packets", &service_packets},
     Target{"toml", &toml},
 };
 

@@ -1,0 +1,282 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/service/tcp_transport.hpp - sends packets between members over TCP.
+//
+// FOR PRIVATE NETWORKS ONLY. Nothing is encrypted or authenticated. Anyone who can reach the port can
+// act as a member, and so read and change all data.
+//
+//   send() ──> kResolving ──> kGreeting ──> kOpen ──> kClosed: an error, or 5 s of silence
+//   accept ───────────────────────^
+//
+// A connection carries records (codec.hpp) in both directions. The first is a hello with the sender's
+// group and id, so that a wrong address does no harm. An empty record each second is a keepalive.
+// The next send() after a break dials again, and resolves the name again.
+//
+// Bounds:  kMaxConnections, each with one packet of input and kMaxQueuedBytes of output. Further
+//          packets are lost.
+// Threads: the one thread that runs the io_context.
+// Needs:   asio.
+#ifndef SESHAT_SERVICE_TCP_TRANSPORT_HPP
+#define SESHAT_SERVICE_TCP_TRANSPORT_HPP
+
+#include <algorithm>
+#include <array>
+#include <asio/connect.hpp>
+#include <asio/io_context.hpp>
+#include <asio/ip/tcp.hpp>
+#include <asio/steady_timer.hpp>
+#include <chrono>
+#include <cstddef>
+#include <cstdint>
+#include <memory>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "seshat/config/address.hpp"
+#include "seshat/service/codec.hpp"
+#include "seshat/service/parts.hpp"
+
+namespace seshat::service {
+
+class TcpTransport final : public Transport {
+ public:
+  // Will listen at `address`, "host:port". Talks only to members with the same `group_id`.
+  TcpTransport(asio::io_context& io, std::uint64_t group_id, MemberId id, std::string address)
+      : io_(io), group_id_(group_id), id_(id), address_(std::move(address)) {}
+  TcpTransport(const TcpTransport&) = delete;
+  TcpTransport& operator=(const TcpTransport&) = delete;
+  ~TcpTransport() override {
+    for (const ConnectionPtr& connection : connections_) connection->close();
+  }
+
+  // Fails if it can't listen.
+  Result<void> start(Events events) override;
+  void send(MemberId to, const std::string& address, std::string_view packet) override;
+
+ private:
+  using Tcp = asio::ip::tcp;
+  static constexpr std::string_view kProtocol = "seshat service 1";
+  static constexpr std::size_t kMaxHelloBytes = 64;
+  static constexpr std::size_t kMaxConnections = 64;
+  static constexpr std::size_t kMaxQueuedBytes = 4 << 20;
+  static constexpr int kMaxSilentSeconds = 5;
+
+  enum class State : std::uint8_t { kResolving, kGreeting, kOpen, kClosed };
+  struct Connection {
+    explicit Connection(asio::io_context& io) : socket(io) {}
+    void close() {
+      asio::error_code ignored;
+      socket.close(ignored);
+      state = State::kClosed;
+    }
+
+    Tcp::socket socket;
+    State state = State::kGreeting;
+    MemberId peer = 0;  // 0 until an accepted connection has said hello
+    int silent_seconds = 0;
+    std::array<char, 64 << 10> read_buffer{};
+    std::string input;    // an incomplete record
+    std::string writing;  // empty unless a write is in progress
+    std::string queued;   // waits for that write, or for the peer's hello
+  };
+  using ConnectionPtr = std::shared_ptr<Connection>;
+
+  // Returns a handler for asio. It closes the connection after an error, and otherwise calls `next`.
+  template <class Next>
+  auto on_success(const ConnectionPtr& connection, Next next) {
+    return [this, connection, next](const asio::error_code& error, const auto& result) -> void {
+      if (connection->state == State::kClosed) return;  // `this` may be gone
+      if (error) return close(connection, error.message());
+      next(result);
+    };
+  }
+  [[nodiscard]] std::string hello_of(MemberId member) const {
+    return std::string(kProtocol) + encode(std::pair(group_id_, member));
+  }
+  [[nodiscard]] ConnectionPtr find(MemberId peer) const;
+  [[nodiscard]] ConnectionPtr dial(MemberId peer, const HostPort& address);
+  void accept();
+  void greet(const ConnectionPtr& connection);
+  void read(const ConnectionPtr& connection);
+  void take_input(const ConnectionPtr& connection);
+  void take_hello(const ConnectionPtr& connection, std::string_view hello);
+  void enqueue(const ConnectionPtr& connection, std::string_view packet);
+  void flush(const ConnectionPtr& connection);
+  void write(const ConnectionPtr& connection);
+  void close(const ConnectionPtr& connection, const std::string& reason);
+  void each_second();
+
+  asio::io_context& io_;
+  const std::uint64_t group_id_;
+  const MemberId id_;
+  const std::string address_;
+  Events events_;
+  Tcp::resolver resolver_{io_};
+  Tcp::acceptor acceptor_{io_};
+  bool is_accepting_ = false;
+  asio::steady_timer timer_{io_};
+  std::vector<ConnectionPtr> connections_;                   // oldest first
+  std::shared_ptr<int> lifetime_ = std::make_shared<int>();  // handlers may outlive this object
+};
+
+// =================================================================================================
+// Bodies
+// =================================================================================================
+
+inline Result<void> TcpTransport::start(Events events) {
+  events_ = std::move(events);
+  const std::optional<HostPort> address = split_host_port(address_);
+  if (!address) return Error{"can't listen at \"" + address_ + "\": write it as host:port"};
+  try {
+    acceptor_ = Tcp::acceptor(io_, resolver_
+                                       .resolve(address->host, std::to_string(address->port),
+                                                Tcp::resolver::numeric_service)
+                                       .begin()
+                                       ->endpoint());
+  } catch (const asio::system_error& error) {
+    return Error{"can't listen at " + address_ + ": " + error.code().message()};
+  }
+  each_second();
+  return {};
+}
+
+inline void TcpTransport::send(MemberId to, const std::string& address, std::string_view packet) {
+  if (const ConnectionPtr connection = find(to)) return enqueue(connection, packet);
+  if (const auto host_port = split_host_port(address)) enqueue(dial(to, *host_port), packet);
+}
+
+// Prefers the newest open connection, because the peer may have given up an older one.
+inline TcpTransport::ConnectionPtr TcpTransport::find(MemberId peer) const {
+  ConnectionPtr best;
+  for (const ConnectionPtr& connection : connections_) {
+    if (connection->peer == peer && (!best || connection->state == State::kOpen)) best = connection;
+  }
+  return best;
+}
+
+inline TcpTransport::ConnectionPtr TcpTransport::dial(MemberId peer, const HostPort& address) {
+  ConnectionPtr connection = connections_.emplace_back(std::make_shared<Connection>(io_));
+  connection->peer = peer;
+  connection->state = State::kResolving;
+  const auto connect = [this, connection](const Tcp::resolver::results_type& endpoints) {
+    connection->state = State::kGreeting;
+    asio::async_connect(
+        connection->socket, endpoints,
+        on_success(connection, [this, connection](const Tcp::endpoint&) { greet(connection); }));
+  };
+  resolver_.async_resolve(address.host, std::to_string(address.port),
+                          Tcp::resolver::numeric_service, on_success(connection, connect));
+  return connection;
+}
+
+inline void TcpTransport::accept() {
+  is_accepting_ = true;
+  const auto connection = std::make_shared<Connection>(io_);
+  acceptor_.async_accept(connection->socket, [this, connection, alive = std::weak_ptr(lifetime_)](
+                                                 const asio::error_code& error) {
+    if (alive.expired()) return;
+    is_accepting_ = false;
+    if (error) return;  // each_second() tries again
+    connections_.push_back(connection);
+    greet(connection);
+    if (connections_.size() > kMaxConnections) {
+      const ConnectionPtr oldest_unknown =
+          *std::ranges::find(connections_, MemberId{0}, &Connection::peer);
+      close(oldest_unknown, "too many connections");
+    }
+    accept();
+  });
+}
+
+inline void TcpTransport::greet(const ConnectionPtr& connection) {
+  asio::error_code ignored;
+  connection->socket.set_option(Tcp::no_delay(true), ignored);
+  append_record(connection->writing, hello_of(id_));
+  write(connection);
+  read(connection);
+}
+
+inline void TcpTransport::read(const ConnectionPtr& connection) {
+  const auto on_read = [this, connection](std::size_t size) {
+    if (connection->state == State::kOpen) connection->silent_seconds = 0;
+    connection->input.append(connection->read_buffer.data(), size);
+    take_input(connection);
+    if (connection->state != State::kClosed) read(connection);
+  };
+  connection->socket.async_read_some(asio::buffer(connection->read_buffer),
+                                     on_success(connection, on_read));
+}
+
+inline void TcpTransport::take_input(const ConnectionPtr& connection) {
+  std::string_view rest = connection->input;
+  while (connection->state != State::kClosed) {
+    const bool is_open = connection->state == State::kOpen;
+    const Record record = take_record(rest, is_open ? kMaxPacketBytes : kMaxHelloBytes);
+    if (record.status == Record::Status::kIncomplete) break;
+    if (record.status == Record::Status::kDamaged)
+      return close(connection, "it has sent invalid bytes");
+    if (!is_open) take_hello(connection, record.body);
+    if (is_open && !record.body.empty()) events_.on_packet(connection->peer, record.body);
+  }
+  connection->input.erase(0, connection->input.size() - rest.size());
+}
+
+inline void TcpTransport::take_hello(const ConnectionPtr& connection, std::string_view hello) {
+  const MemberId peer = hello.size() < 8 ? 0 : read_little_endian(hello.substr(hello.size() - 8));
+  if (peer == 0 || hello != hello_of(peer))
+    return close(connection, "it belongs to another group; all members need the same founders");
+  if (connection->peer != 0 && connection->peer != peer)
+    return close(connection, "member " + std::to_string(peer) + " answers at its address");
+  connection->peer = peer;
+  connection->state = State::kOpen;
+  flush(connection);
+}
+
+inline void TcpTransport::enqueue(const ConnectionPtr& connection, std::string_view packet) {
+  if (connection->queued.size() < kMaxQueuedBytes) append_record(connection->queued, packet);
+  flush(connection);
+}
+
+inline void TcpTransport::flush(const ConnectionPtr& connection) {
+  if (connection->state != State::kOpen || !connection->writing.empty() ||
+      connection->queued.empty())
+    return;
+  connection->writing.swap(connection->queued);
+  write(connection);
+}
+
+inline void TcpTransport::write(const ConnectionPtr& connection) {
+  const auto on_written = [this, connection](std::size_t size) {
+    connection->writing.erase(0, size);
+    if (!connection->writing.empty()) return write(connection);
+    flush(connection);
+  };
+  connection->socket.async_write_some(asio::buffer(connection->writing),
+                                      on_success(connection, on_written));
+}
+
+inline void TcpTransport::close(const ConnectionPtr& connection, const std::string& reason) {
+  connection->close();
+  std::erase(connections_, connection);
+  if (connection->peer != 0 && !find(connection->peer) && events_.on_unreachable)
+    events_.on_unreachable(connection->peer, reason);
+}
+
+inline void TcpTransport::each_second() {
+  if (!is_accepting_) accept();
+  for (const ConnectionPtr& connection : std::vector(connections_)) {
+    if (connection->state == State::kOpen) enqueue(connection, {});
+    if (connection->state != State::kResolving && ++connection->silent_seconds > kMaxSilentSeconds)
+      close(connection, "it does not answer");
+  }
+  timer_.expires_after(std::chrono::seconds(1));
+  timer_.async_wait([this, alive = std::weak_ptr(lifetime_)](const asio::error_code&) {
+    if (!alive.expired()) each_second();
+  });
+}
+
+}  // namespace seshat::service
+
+#endif  // SESHAT_SERVICE_TCP_TRANSPORT_HPP
