@@ -449,12 +449,12 @@ uninstall:
 	@$(INSTALL) remove
 
 # Copy a part with everything it includes: PART=raft|store|kv|... DEST=folder.
-export: $(if $(filter include/seshat/$(PART).hpp,$(COPYABLE)),,$(GEN_HDRS))
+export: $(if $(filter include/seshat/$(PART).hpp,$(COPYABLE) %/service.hpp),,$(GEN_HDRS))
 	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
 
-# Write raft, resp and slots into one header: DEST=build/seshat_core.hpp.
+# Write raft, resp and slots into one header: DEST=build/seshat_core.hpp. PART=service adds service.hpp.
 single-header:
-	@scripts/export single-header '$(or $(DEST),build/seshat_core.hpp)'
+	@scripts/export single-header '$(or $(DEST),build/seshat_$(or $(PART),core).hpp)' $(PART)
 
 clean: ## remove all build output
 	rm -rf build seshat compile_commands.json

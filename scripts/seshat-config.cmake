@@ -1,10 +1,11 @@
 # find_package(seshat)
 #
 #   seshat::core     raft.hpp, resp.hpp and slots.hpp, which need only the standard library
+#   seshat::service  service.hpp, which also needs the headers of standalone asio in the include path
 #   seshat::seshat   everything: a node inside a program (database.hpp)
 #
 # What seshat::seshat needs is described once, in seshat.pc, and read from there. Where pkg-config or one
-# of the packages is missing, there is only seshat::core.
+# of the packages is missing, there is no seshat::seshat.
 
 get_filename_component(seshat_prefix "${CMAKE_CURRENT_LIST_DIR}/../../.." ABSOLUTE)
 
@@ -12,6 +13,8 @@ if(NOT TARGET seshat::core)
   add_library(seshat::core INTERFACE IMPORTED)
   target_include_directories(seshat::core INTERFACE "${seshat_prefix}/include")
   target_compile_features(seshat::core INTERFACE cxx_std_20)
+  add_library(seshat::service INTERFACE IMPORTED)
+  target_link_libraries(seshat::service INTERFACE seshat::core -pthread)
 endif()
 
 find_package(PkgConfig QUIET)

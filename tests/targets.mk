@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring order page readme redis security shards sql
+SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring order page readme redis security service shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
@@ -92,6 +92,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 
 clients-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
+service-test: $(B)/relay
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(IS_LONG),shards-test hosts-test order-test): app-packages
 app-packages:

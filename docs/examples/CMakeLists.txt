@@ -15,3 +15,7 @@ foreach(example replicated_map redis_server)
   add_executable(${example} ${example}.cpp)
   target_link_libraries(${example} seshat::core Threads::Threads)
 endforeach()
+
+# A state machine of your own.
+add_executable(counter counter.cpp)
+target_link_libraries(counter seshat::service)

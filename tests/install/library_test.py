@@ -31,10 +31,11 @@ PRINTS = {
     "three_nodes": "node 2 reads blue\nnode 3 reads blue\nwithout node 1, node 3 reads green\n",
     "replicated_map": "blue round\nblue round\nblue round\n",
     "redis_server": None,
+    "counter": "",  # tests/service gives it arguments
 }
 # Programs that use only the headers without dependencies.
 CORE = {"replicated_map", "redis_server"}
-WITH_CMAKE = {"hello", "replicated_map"}  # one for each target of the package
+WITH_CMAKE = {"hello", "replicated_map", "counter"}  # one for each target of the package
 
 USES_CORE = """
 #include "seshat_core.hpp"
@@ -167,6 +168,12 @@ def test_single_header_compiles(build):
     (build / "main.cpp").write_text(USES_CORE)
     run(*CXX, *FLAGS, build / "main.cpp", "-o", build / "main")
     run(build / "main")
+
+
+def test_single_header_has_all_that_the_counter_needs(build):
+    make("single-header", "PART=service", f"DEST={build / 'seshat_service.hpp'}")
+    (build / "main.cpp").write_text(re.sub("<seshat/.*>", '"seshat_service.hpp"', (EXAMPLES / "counter.cpp").read_text()))
+    run(*CXX, *FLAGS, "-fsyntax-only", build / "main.cpp")
 
 
 def test_library_keeps_to_its_namespace(prefix):

@@ -1,0 +1,185 @@
+"""Runs docs/examples/counter.cpp, built as docs/service.md says."""
+
+import contextlib
+import ctypes
+import fcntl
+import itertools
+import os
+import random
+import re
+import shutil
+import signal
+import struct
+import subprocess
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from nodes import Process
+from ports import free_port
+from resp import Connection
+from waiting import eventually
+
+from ..hosts.conftest import network  # noqa: F401
+from ..hosts.hosts import CLONE_NEWNET, Host
+from .history import Call, violation
+
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLE = ROOT / "docs/examples/counter.cpp"
+BUILD_COMMANDS, START_COMMANDS, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/service.md").read_text(), re.DOTALL)
+EXT4_SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)
+CALLS_PER_SNAPSHOT = 16_000
+pytestmark = pytest.mark.xdist_group("counter")
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("counter")
+    subprocess.run(["sh", "-ec", BUILD_COMMANDS], cwd=folder, env=os.environ | {"SESHAT": str(ROOT)}, check=True)
+    return folder / "counter"
+
+
+def test_the_pages_show_the_core_of_the_example():
+    for page in "README.md", "docs/service.md":
+        (block,) = re.findall(r"```cpp\n(struct Counter.*?)```", (ROOT / page).read_text(), re.DOTALL)
+        assert all(line.split("//")[0].strip() in EXAMPLE.read_text() for line in block.splitlines())
+
+
+def test_the_commands_of_the_page_start_a_group(program, folder, cleanup):
+    shutil.copy(program, folder)
+    ports = {f"{kind}00{number}": str(free_port()) for kind in "67" for number in "123"}
+    commands = re.sub(r"[67]00\d", lambda port: ports[port[0]], START_COMMANDS)
+    shell = cleanup.enter_context(Process(["sh", "-c", commands + "wait"], folder / "log", cwd=folder, start_new_session=True))
+    cleanup.callback(os.killpg, shell.process.pid, signal.SIGKILL)
+    assert eventually(lambda: shell.log.read_text().count("the leader is") >= 3)
+    replies = sorted(subprocess.check_output(["redis-cli", "-p", ports[f"600{number}"], "incr"], text=True) for number in "123")
+    assert replies[0] == "1\n" and re.match(r"this member does not lead; the leader is member \d; nothing was done", replies[1])
+
+
+@pytest.mark.parametrize("last, is_linearizable", [
+    (Call("get", 4, 5, 1), True), (Call("incr", 4, 5, 3), True), (Call("get", 0, 5, 0), True),
+    (Call("get", 4, 5, 0), False), (Call("incr", 4, 5, 1), False), (Call("get", 4, 5, 3), False), (Call("get", 0, 1, 2), False),
+])  # fmt: skip
+def test_the_checker_finds_stale_lost_and_invented_values(last, is_linearizable):
+    assert (violation([Call("incr", 0, 1, 1), Call("incr", 2, 3, None), last]) is None) == is_linearizable
+
+
+class Member:
+    """A counter on a host and a file system of its own."""
+
+    def __init__(self, network, program, number):  # noqa: F811
+        self.id, self.host, self.address = number, Host(network, f"member{number}.test"), f"member{number}.test:7001"
+        disk = network.cleanup.enter_context(tempfile.NamedTemporaryFile(dir="/dev/shm"))
+        subprocess.run(["mkfs.ext4", "-qF", disk.name, "16M"], check=True)
+        founders = " ".join(f"member{founder}.test:7001" for founder in (1, 2, 3))
+        mounted = self.host.folder / "disk"
+        mounted.mkdir()
+        self.server = self.host.start("sh", "-ec", f"mount -o loop {disk.name} {mounted}; cd {mounted}; exec {program} {number} 6001 {founders} {self.address}")
+
+    def connect(self):
+        """Moves the calling thread to this host."""
+        with open(self.host.folder / "net") as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+        return contextlib.closing(Connection(6001))
+
+    def ask(self, *command):
+        def call():
+            with contextlib.suppress(OSError), self.connect() as connection:
+                return connection.call(*command)
+            return None, None
+
+        with ThreadPoolExecutor() as thread:
+            return thread.submit(call).result()
+
+    def cut_power(self):
+        disk = os.open(f"/proc/{self.server.process.pid}/cwd", os.O_RDONLY)
+        assert os.major(os.fstat(disk).st_dev) == 7  # a loop device, and never the machine's own disk
+        assert os.path.exists(f"/proc/self/fd/{disk}/data-{self.id}/log")
+        fcntl.ioctl(disk, EXT4_SHUTDOWN, WITHOUT_FLUSH)
+        os.close(disk)
+
+
+class Clients:
+    def __init__(self, members):
+        self.members, self.calls, self.value, self._done = members, [], 0, threading.Event()
+        self._threads = ThreadPoolExecutor(16)
+        # Some only read, so that they are not waiting for a write when their leader is deposed.
+        self._results = [self._threads.submit(self._run, command) for command in ["incr"] * 14 + ["get"] * 2]
+
+    def _run(self, command):
+        while not self._done.wait(0.01):
+            with contextlib.suppress(OSError), random.choice(self.members).connect() as connection:
+                while not self._done.is_set() and self._call(connection, command):
+                    pass
+
+    def _call(self, connection, command):
+        began, kind, text = time.monotonic(), None, None
+        with contextlib.suppress(OSError):
+            kind, text = connection.call(command)
+        if kind == "+" or (command == "incr" and not (kind == "-" and text.endswith(b"nothing was done"))):
+            self.calls.append(Call(command, began, time.monotonic(), int(text) if kind == "+" else None))
+        if kind == "+":
+            self.value = max(self.value, int(text))
+        return kind == "+"
+
+    def await_increments(self, count):
+        goal = self.value + count
+        assert eventually(lambda: self.value >= goal, 180)
+
+    def close(self):
+        self._done.set()
+        for result in self._results:
+            result.result()
+
+
+def leader_of(members):
+    leader = eventually(lambda: next((member for member in members if member.ask("get")[0] == "+"), None))
+    assert leader
+    return leader
+
+
+def restart(members, loses_power=False):
+    assert eventually(lambda: all(member.ask("help")[0] for member in members))
+    for member in members:
+        member.server.process.send_signal(signal.SIGSTOP)
+    for member in members:
+        if loses_power:
+            member.cut_power()
+        member.server.kill()
+    for member in members:
+        member.server.start()
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(8, marks=pytest.mark.long)])
+def test_the_counter_is_linearizable_through_faults(network, program, rounds):  # noqa: F811
+    numbers = itertools.count(1)
+    members = [Member(network, program, next(numbers)) for _ in range(3)]
+    with contextlib.closing(Clients(members)) as clients:
+        for _ in range(rounds):
+            clients.await_increments(500)
+            restart([leader_of(members)])
+            clients.await_increments(500)
+
+            isolated, hosts = leader_of(members).host, [member.host for member in members]
+            network.set_links([isolated], hosts, loss_percent=100)
+            clients.await_increments(500)
+            network.set_links(hosts)
+
+            clients.await_increments(CALLS_PER_SNAPSHOT)
+            for _ in range(2):
+                restart(members, loses_power=True)
+                clients.await_increments(500)
+
+            old, new = leader_of(members), Member(network, program, next(numbers))
+            members.append(new)
+            assert old.ask("add", new.id, new.address) == old.ask("remove", old.id) == ("+", b"")
+            assert "installs a snapshot" in new.server.log.read_text()
+            members.remove(old)
+            old.server.kill()
+        members[0].server.kill()  # so the majority needs the new member
+        clients.await_increments(500)
+    print(f"{len(clients.calls)} calls, {sum(call.value is None for call in clients.calls)} of unknown outcome")
+    assert violation(clients.calls) is None
