@@ -338,7 +338,7 @@ TEST_CASE("chaos, a leader that is paused for longer than its lease serves no st
 // off from the leader and asks for votes all the time. The restarted one must remember its promise
 // and refuse. The lease is long, so that a process can restart within it.
 TEST_CASE("chaos, a follower that restarts during a lease does not vote before the lease ends",
-          "[chaos]") {
+          "[chaos][alone]") {
   constexpr Milliseconds kLease = 1700ms;
   constexpr Milliseconds kLongestElection = 2 * 3000ms + kSilentFailover;
   Chaos chaos({.settings = {{"raft.vote_withhold_ms", "2000"},
