@@ -617,7 +617,8 @@ inline Status RequestParser::parse_bulk_body(std::string_view request) {
 
 // Parses an inline command, which ends with LF or CR LF (processInlineBuffer in Redis).
 inline Status RequestParser::parse_inline(std::string_view request) {
-  const std::string_view line = request.substr(0, limits_.max_inline_size_bytes + 1);
+  const std::string_view line =
+      request.substr(0, std::min(request.size(), limits_.max_inline_size_bytes) + 1);
   const std::size_t newline_offset = line.find('\n', line_scan_offset_);
   if (newline_offset == std::string_view::npos) {
     line_scan_offset_ = line.size();

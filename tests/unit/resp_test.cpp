@@ -466,6 +466,10 @@ TEST_CASE("a request with too many arguments is refused by its count") {
   CHECK(error_of("*3\r\n", limits) == error);
 }
 
+TEST_CASE("an inline command is read under the largest possible limit") {
+  CHECK(receive("PING\r\n", Limits{.max_inline_size_bytes = SIZE_MAX}).requests.size() == 1);
+}
+
 TEST_CASE("a parser that found an error stays with it") {
   RequestParser parser;
   CHECK(parser.parse("*x\r\n") == Status::kError);
