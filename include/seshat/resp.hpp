@@ -545,6 +545,10 @@ inline Status RequestParser::parse_request(std::string_view request) {
     const Status status = parse_argument_count(request);
     if (status != Status::kComplete) return status;
   }
+  // Check on every call, because set_limits() may have lowered the limits.
+  if (arg_ranges_.size() + remaining_arg_count_ > limits_.max_arguments ||
+      total_argument_bytes_ > limits_.max_request_size_bytes)
+    return fail("ERR request too large");
   while (remaining_arg_count_ > 0) {
     const bool expects_bulk_header = state_ == ParseState::kBulkHeader;
     const Status status =
@@ -567,8 +571,6 @@ inline Status RequestParser::parse_argument_count(std::string_view request) {
   if (!is_authenticated_ && *argument_count > kMaxUnauthenticatedArguments) {
     return fail("ERR Protocol error: unauthenticated multibulk length");
   }
-  if (std::cmp_greater(*argument_count, limits_.max_arguments))
-    return fail("ERR request too large");
   remaining_arg_count_ = *argument_count > 0 ? static_cast<std::size_t>(*argument_count) : 0;
   parse_offset_ = line_scan_offset_ += 2;
   state_ = ParseState::kBulkHeader;

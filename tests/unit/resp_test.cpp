@@ -470,6 +470,15 @@ TEST_CASE("an inline command is read under the largest possible limit") {
   CHECK(receive("PING\r\n", Limits{.max_inline_size_bytes = SIZE_MAX}).requests.size() == 1);
 }
 
+TEST_CASE("new limits apply to the rest of the current request") {
+  for (const Limits& limits : {Limits{.max_arguments = 1}, Limits{.max_request_size_bytes = 4}}) {
+    RequestParser parser;
+    CHECK(parser.parse("*2\r\n$3\r\nGET\r\n$3\r\n") == Status::kIncomplete);
+    parser.set_limits(limits);
+    CHECK(parser.parse("*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n") == Status::kError);
+  }
+}
+
 TEST_CASE("a parser that found an error stays with it") {
   RequestParser parser;
   CHECK(parser.parse("*x\r\n") == Status::kError);
