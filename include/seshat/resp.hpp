@@ -645,7 +645,8 @@ inline bool RequestParser::try_split_inline(std::string_view line) {
   args_.clear();
   unquoted_args_buffer_.clear();
   const bool has_quotes = line.find_first_of("\"'") != std::string_view::npos;
-  if (has_quotes) unquoted_args_buffer_.reserve(line.size());
+  // Keep even a short line on the heap, so that the views survive a move of the parser.
+  if (has_quotes) unquoted_args_buffer_.reserve(std::max(line.size(), sizeof(std::string)));
   std::size_t offset = line.find_first_not_of(kBlanks);
   while (offset != std::string_view::npos) {
     if (has_quotes) {

@@ -479,6 +479,27 @@ TEST_CASE("new limits apply to the rest of the current request") {
   }
 }
 
+TEST_CASE("a caller may move the parser and the buffer, and change the limits, after any call") {
+  Random random(87);
+  const Limits limits[] = {{}, Limits::none(), {SIZE_MAX, SIZE_MAX, SIZE_MAX, SIZE_MAX}};
+  for (int round = 0; round < 500; ++round) {
+    const auto [requests, wire] = random_pipeline(random);
+    std::vector<Request> seen;
+    RequestParser parsers[2];
+    for (std::size_t call = 0, from = 0, to = 0; from < wire.size(); ++call) {
+      to = std::min(wire.size(), to + below(random, 20));
+      const std::string buffer = wire.substr(from, to - from);
+      const Status status = parsers[call % 2].parse(buffer);
+      REQUIRE(status != Status::kError);
+      RequestParser& moved = parsers[1 - call % 2] = std::move(parsers[call % 2]);
+      moved.set_limits(limits[below(random, 3)]);
+      if (status == Status::kComplete) seen.emplace_back(moved.args().begin(), moved.args().end());
+      from += moved.consumed();
+    }
+    REQUIRE(seen == requests);
+  }
+}
+
 TEST_CASE("a parser that found an error stays with it") {
   RequestParser parser;
   CHECK(parser.parse("*x\r\n") == Status::kError);
