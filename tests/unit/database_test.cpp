@@ -215,6 +215,19 @@ TEST_CASE("a node that stops by itself tells the program, and every operation fa
   CHECK(reason_of(db.set("key", "value")) == Reason::kStopped);
 }
 
+TEST_CASE("closing a database finishes a slow write, which needs two attempts",
+          "[database][waits]") {
+  const TemporaryDir dir;
+  std::string outcome;
+  opened({.data_dir = dir / "data", .settings = {{"limits.max_steps_per_write", "1000000000"}}})
+      .command({"EVAL",
+                "redis.call('SET', 'k', 'v') for i = 1, 35 do redis.call('GET', 'k') "
+                "for j = 1, 1e6 do end end return 'done'",
+                "0"},
+               [&](const auto& reply) { outcome = reply ? reply->text : reply.error().text; });
+  CHECK(outcome == "done");
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {

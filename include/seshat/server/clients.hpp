@@ -160,6 +160,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
 
   // ---- Stopping
+  [[nodiscard]] bool has_in_process_requests() const { return !in_process_clients_.is_idle(); }
+  // Refuses commands such as BLPOP that are blocked now, or that would block later.
+  void stop_blocking() { blocked_clients_.stop(); }
   // Starts the shutdown. Requests are still served, but those that would wait are refused.
   void begin_shutdown() {
     is_stopping_ = true;

@@ -128,6 +128,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
       loop_.wrap_in_iteration([this] { begin_shutdown(); })();
     });
   }
+  void shut_down_after_in_process_requests();
   void begin_shutdown();
   void tick_shutdown();
   // Wakes the event loop in time to send the batched Raft proposals by `deadline`. A timer that is
@@ -353,6 +354,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   std::optional<std::uint64_t> applied_routing_epoch_;  // epoch of the shard map that clients_ uses
   std::string logged_not_ready_reason_;  // last logged reason why the node is not ready
   std::uint64_t not_ready_logged_at_ms_ = 0;
+  std::optional<std::uint64_t> in_process_deadline_ms_;  // set by stop()
   std::uint64_t shutdown_deadline_ms_ = 0;
   // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
   bool is_sql_handover_pending_ = false;
@@ -571,6 +573,7 @@ inline void RedisServer::tick() {
   clients_->close_expired_lingering_clients();
   if (node_->status_view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
     disconnect_blocked_and_subscribed_clients();
+  shut_down_after_in_process_requests();
   if (is_shutting_down) tick_shutdown();
   if (metrics_and_event_publisher_) metrics_and_event_publisher_->tick(now_ms());
   ensure_accepting_clients();
@@ -655,12 +658,23 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
 
 // ---- Stopping -----------------------------------------------------------------------------------
 
-// Runs the requests that were already passed to execute(), then begins the shutdown.
+// Finishes the requests that were already passed to execute(), then begins the shutdown. The order
+// matters: a request may need further log entries, which a stopping node refuses.
 inline void RedisServer::stop() {
   loop_.post([this] {
+    in_process_deadline_ms_ = read_clock_ms() + kShutdownTimeoutMs;
+    clients_->stop_blocking();
     flush();
-    begin_shutdown();
+    shut_down_after_in_process_requests();
   });
+}
+
+inline void RedisServer::shut_down_after_in_process_requests() {
+  if (!in_process_deadline_ms_ || is_shutting_down) return;
+  if (!clients_->has_in_process_requests()) return begin_shutdown();
+  if (now_ms() < *in_process_deadline_ms_) return;
+  begin_shutdown();
+  shutdown_deadline_ms_ = now_ms() + kFinalRepliesGracePeriodMs;  // do not wait a second time
 }
 
 inline void RedisServer::begin_shutdown() {
