@@ -140,7 +140,14 @@ class Database {
   }
   // Moves an open database. No operation may be called on the moved-from object.
   Database(Database&&) = default;
-  Database& operator=(Database&&) = default;
+  // Closes this database as the destructor does, then takes over `other`.
+  Database& operator=(Database&& other) noexcept {
+    if (this == &other) return *this;
+    if (node_) node_->close();  // its last callbacks may still use node_
+    node_ = std::move(other.node_);
+    leader_timeout_ = other.leader_timeout_;
+    return *this;
+  }
 
   // ---- Operations that wait
   //

@@ -228,6 +228,16 @@ TEST_CASE("closing a database finishes a slow write, which needs two attempts",
   CHECK(outcome == "done");
 }
 
+TEST_CASE("the callbacks of a replaced database do not reach its successor", "[database][waits]") {
+  const TemporaryDir dir;
+  Database db = opened(dir / "old");
+  db.command({"BLPOP", "list", "0"},
+             [&](const auto&) { db.set("key", "value", 0ms, [](const auto&) {}); });
+  db = opened(dir / "new");
+  CHECK(db.set("later", "value"));
+  CHECK_FALSE(value_of(db.exists("key")));
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {
