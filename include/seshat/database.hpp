@@ -441,7 +441,7 @@ Database::Result<T> Database::run_and_wait(StartOperation start_operation) const
                          "a callback can't wait for an operation of the same database: pass a "
                          "callback to that operation, too; nothing was done"};
   }
-  const auto deadline = std::chrono::steady_clock::now() + leader_timeout_;
+  const auto began_at = std::chrono::steady_clock::now();
   for (;;) {
     const auto promise = std::make_shared<std::promise<Result<T>>>();
     start_operation([promise](Result<T> result) { promise->set_value(std::move(result)); });
@@ -449,7 +449,10 @@ Database::Result<T> Database::run_and_wait(StartOperation start_operation) const
     using Reason = DatabaseError::Reason;
     const bool is_retryable = !result && (result.error().reason == Reason::kNoLeader ||
                                           result.error().reason == Reason::kNoMajority);
-    if (!is_retryable || std::chrono::steady_clock::now() >= deadline) return result;
+    // Compare in milliseconds, because a long timeout would overflow the clock's unit.
+    const auto waited =
+        std::chrono::floor<std::chrono::milliseconds>(std::chrono::steady_clock::now() - began_at);
+    if (!is_retryable || waited >= leader_timeout_) return result;
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }
 }

@@ -287,6 +287,17 @@ TEST_CASE("a node joins a cluster that is running, and has its data", "[database
   CHECK(value_of(first.get("key")) == "another value");
 }
 
+TEST_CASE("the longest leader_timeout waits for a majority", "[database][waits]") {
+  const TemporaryDir dir;
+  const auto members = three_members();
+  Database first = opened_member(dir, 1, members, std::chrono::milliseconds::max());
+  auto written = std::async(std::launch::async, [&] { return first.set("key", "value"); });
+  CHECK(written.wait_for(3s) == std::future_status::timeout);
+  const Database second = opened_member(dir, 2, members);
+  const Database third = opened_member(dir, 3, members);
+  CHECK(written.get());
+}
+
 TEST_CASE("without a majority nothing is written, and the error says so", "[database][waits]") {
   const TemporaryDir dir;
   const auto members = three_members();
