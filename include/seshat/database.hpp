@@ -94,7 +94,7 @@ class Database {
     // Further settings, named as in seshat.toml.example: {"cluster.secret_file", "/etc/secret"}.
     std::map<std::string, std::string> settings = {};
 
-    // The function that receives each log line, on any thread.
+    // The function that receives each log line, on any thread. If empty, nothing is logged.
     LogSink log = write_to_stderr;
     LogLevel log_level = LogLevel::kWarn;
     // A function that is called once if the node has to stop, for example because its disk failed.
@@ -196,7 +196,7 @@ class Database {
   //
   // Each operation copies its arguments and returns at once. `done` gets the same result or error
   // that the blocking form would return. Unlike the blocking form, the callback form does not retry
-  // if there is no leader or no majority.
+  // if there is no leader or no majority. If `done` is empty, the result is discarded.
 
   // Reads `key`, and passes its value to `done`, or nullopt if the key does not exist.
   void get(std::string_view key, Callback<std::optional<std::string>> done) const;
@@ -373,6 +373,7 @@ inline Database::Batch& Database::Batch::remove(std::string_view key) {
 template <class T, class Convert>
 void Database::execute(std::string&& requests, Callback<T> done, Convert convert) const {
   node_->execute(std::move(requests), [done = std::move(done), convert](auto replies) {
+    if (!done) return;
     if (!replies) return done(replies.error());
     for (resp::Value& reply : *replies) {
       if (reply.kind != resp::Kind::kError) continue;
@@ -397,6 +398,7 @@ inline void Database::set(std::string_view key, std::string_view value,
 
 inline void Database::write(const Batch& batch, Callback<void> done) {
   if (batch.has_invalid_expiry_) {
+    if (!done) return;
     return done(
         DatabaseError{DatabaseError::Reason::kRefused,
                       "an expiry time of the batch is negative or too large; nothing was done"});
@@ -417,12 +419,14 @@ inline void Database::exists(std::string_view key, Callback<bool> done) const {
 }
 
 inline void Database::scan(std::string_view prefix, Callback<Rows> done) const {
+  if (!done) return;
   std::make_shared<database_detail::PrefixScan>(*node_, prefix, std::move(done))->read_page();
 }
 
 inline void Database::command(const std::vector<std::string_view>& words,
                               Callback<resp::Value> done) {
   if (words.empty()) {
+    if (!done) return;
     return done(DatabaseError{DatabaseError::Reason::kRefused, "a command needs a name"});
   }
   std::string request;

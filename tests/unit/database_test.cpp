@@ -238,6 +238,17 @@ TEST_CASE("the callbacks of a replaced database do not reach its successor", "[d
   CHECK_FALSE(value_of(db.exists("key")));
 }
 
+TEST_CASE("an empty log function or callback does not end the process", "[database][waits]") {
+  const TemporaryDir dir;
+  auto db = Database::open({.data_dir = dir / "data", .log = {}, .log_level = LogLevel::kInfo});
+  REQUIRE(db);
+  db->command({}, nullptr);
+  db->scan("", nullptr);
+  db->write(Database::Batch().set("key", "value", -1ms), nullptr);
+  db->set("key", "value", 0ms, nullptr);
+  CHECK(eventually([&] { return value_of(db->exists("key")); }));
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {

@@ -92,6 +92,7 @@ class EmbeddedNode final : public Database::Node {
     }
     if (!error_text.empty()) return Error{error_text};
     settings.config_result.config.log.level = options.log_level;
+    if (!options.log) options.log = [](std::string_view) {};
     const Logger logger(options.log_level, settings.config_result.config.log.format,
                         std::move(options.log));
     logger.enable_rate_limit();
