@@ -268,6 +268,7 @@ inline std::string encode_set_request(std::string_view key, std::string_view val
 inline DatabaseError to_database_error(std::string text) {
   using Reason = DatabaseError::Reason;
   static constexpr std::pair<std::string_view, Reason> kReasonsByErrorPrefix[] = {
+      {"CLUSTERDOWN this node is stopping", Reason::kStopped},
       {"CLUSTERDOWN", Reason::kNoLeader},
       {"MOVED", Reason::kNoLeader},  // another node has just become the leader
       {"LOADING", Reason::kNoLeader},
@@ -275,8 +276,10 @@ inline DatabaseError to_database_error(std::string text) {
       {"NOQUORUM", Reason::kNoMajority},
       {"ERR busy", Reason::kBusy},
       {"ERR disk full", Reason::kDiskFull},
+      {"ERR timeout is ", Reason::kRefused},  // an invalid argument, for example of BLPOP
       {"ERR timeout", Reason::kTimeout},
       {"ERR outcome unknown", Reason::kUnknown},
+      {"ERR partly done", Reason::kUnknown},
       {"ERR storage failure", Reason::kStopped},
       // The leader has executed the command, but its reply is lost.
       {"ERR the leader's reply is too large to be forwarded", Reason::kUnknown},

@@ -124,6 +124,8 @@ TEST_CASE("an error says that nothing was done only where that is true", "[datab
   };
   CHECK_FALSE(may_have_happened("NOQUORUM a majority of the nodes can't be reached"));
   CHECK_FALSE(may_have_happened("ERR value too large"));
+  CHECK_FALSE(may_have_happened("ERR timeout is negative"));
+  CHECK(may_have_happened("ERR partly done: one step failed"));
   CHECK(may_have_happened("ERR timeout"));
   CHECK(may_have_happened("ERR outcome unknown: leadership was lost"));
   CHECK(
@@ -247,6 +249,15 @@ TEST_CASE("an empty log function or callback does not end the process", "[databa
   db->write(Database::Batch().set("key", "value", -1ms), nullptr);
   db->set("key", "value", 0ms, nullptr);
   CHECK(eventually([&] { return value_of(db->exists("key")); }));
+}
+
+TEST_CASE("closing a database ends a blocked command with kStopped", "[database]") {
+  const TemporaryDir dir;
+  std::optional<Reason> reason;
+  opened(dir / "data").command({"BLPOP", "list", "0"}, [&](const auto& reply) {
+    reason = reason_of(reply);
+  });
+  CHECK(reason == Reason::kStopped);
 }
 
 // ---- Several nodes ------------------------------------------------------------------------------
