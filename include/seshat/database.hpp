@@ -58,7 +58,7 @@ struct DatabaseError {
     // After the following errors, the operation may have been executed, or may still be executed
     // later. Read the key before you repeat the operation.
     kTimeout,
-    kUnknown,  // this node or its connection to the leader failed during the operation
+    kUnknown,  // this node, its connection to the leader or a script failed during the operation
   };
   Reason reason;
   std::string text;
@@ -291,6 +291,22 @@ inline DatabaseError to_database_error(std::string text) {
   return {Reason::kRefused, std::move(text)};
 }
 
+inline bool is_writing_script_command(std::string name) {
+  for (char& c : name) c = c >= 'a' && c <= 'z' ? static_cast<char>(c - 'a' + 'A') : c;
+  return name == "EVAL" || name == "EVALSHA" || name == "FCALL";
+}
+
+// Corrects the reason of a script's error. A script that fails keeps its earlier writes, as in
+// Redis. So kRefused is true only for errors that are known to leave no write behind.
+inline DatabaseError to_script_error(DatabaseError error) {
+  if (error.reason != DatabaseError::Reason::kRefused || error.text.ends_with("nothing was done"))
+    return error;
+  for (const char* prefix : {"NOSCRIPT", "ERR Error compiling", "ERR Function not found"}) {
+    if (error.text.starts_with(prefix)) return error;
+  }
+  return {DatabaseError::Reason::kUnknown, std::move(error.text)};
+}
+
 // A running Database::scan(). It reads a page of keys with SCAN, then their values with MGET. This
 // repeats until SCAN returns the cursor 0.
 class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
@@ -431,6 +447,12 @@ inline void Database::command(const std::vector<std::string_view>& words,
   if (words.empty()) {
     if (!done) return;
     return done(DatabaseError{DatabaseError::Reason::kRefused, "a command needs a name"});
+  }
+  if (done && database_detail::is_writing_script_command(std::string(words[0]))) {
+    done = [on_done = std::move(done)](Result<resp::Value> reply) {
+      if (!reply) return on_done(database_detail::to_script_error(reply.error()));
+      on_done(std::move(reply));
+    };
   }
   std::string request;
   resp::append_command(request, words);

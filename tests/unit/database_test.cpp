@@ -260,6 +260,17 @@ TEST_CASE("closing a database ends a blocked command with kStopped", "[database]
   CHECK(reason == Reason::kStopped);
 }
 
+TEST_CASE("the error of a script admits that the script may have written", "[database]") {
+  const TemporaryDir dir;
+  Database db = opened(dir / "data");
+  CHECK(reason_of(db.command({"eval", "redis.call('INCR', 'n') error('late')", "0"})) ==
+        Reason::kUnknown);
+  CHECK(value_of(db.get("n")) == "1");
+  CHECK(reason_of(db.command({"EVAL", "not Lua", "0"})) == Reason::kRefused);
+  CHECK(reason_of(db.command({"EVALSHA", std::string(40, '0'), "0"})) == Reason::kRefused);
+  CHECK(reason_of(db.command({"FCALL", "missing", "0"})) == Reason::kRefused);
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {
