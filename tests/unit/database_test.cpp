@@ -271,6 +271,12 @@ TEST_CASE("the error of a script admits that the script may have written", "[dat
   CHECK(reason_of(db.command({"FCALL", "missing", "0"})) == Reason::kRefused);
 }
 
+TEST_CASE("an operation that can never fit is refused, not busy", "[database][waits]") {
+  const TemporaryDir dir;
+  CHECK(reason_of(opened(dir / "data").set("key", std::string(256U << 20, 'v'))) ==
+        Reason::kRefused);
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {

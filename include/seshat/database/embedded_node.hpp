@@ -114,6 +114,12 @@ class EmbeddedNode final : public Database::Node {
 
   void execute(std::string requests, RepliesCallback done) override {
     const auto operation = std::make_shared<Operation>(*this, requests.size(), std::move(done));
+    if (operation->is_too_large()) {
+      return operation->fail(
+          {DatabaseError::Reason::kRefused, "an operation must be smaller than " +
+                                                std::to_string(kMaxInFlightBytes >> 20) +
+                                                " MB; nothing was done"});
+    }
     if (in_flight_bytes_ > kMaxInFlightBytes) {
       return operation->fail(
           {DatabaseError::Reason::kBusy, "too many operations are in progress; nothing was done"});
@@ -163,6 +169,7 @@ class EmbeddedNode final : public Database::Node {
     Operation(const Operation&) = delete;
     Operation& operator=(const Operation&) = delete;
 
+    [[nodiscard]] bool is_too_large() const { return estimated_memory_bytes_ > kMaxInFlightBytes; }
     void deliver_replies(std::string_view replies);
     void fail(DatabaseError error);
 
