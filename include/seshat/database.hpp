@@ -26,6 +26,7 @@
 #ifndef SESHAT_DATABASE_HPP
 #define SESHAT_DATABASE_HPP
 
+#include <algorithm>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
@@ -322,28 +323,43 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
 
   // Requests the next page of keys with SCAN, and then their values.
   void read_page() {
-    send_request(encode_request({"SCAN", cursor_, "MATCH", match_pattern_, "COUNT", "1000"}),
+    send_request(encode_request({"SCAN", cursor_, "MATCH", match_pattern_, "COUNT",
+                                 std::to_string(keys_per_request_)}),
                  [this](resp::Value& page) {
                    cursor_ = page.elements.at(0).text;
                    page_keys_ = std::move(page.elements.at(1).elements);
-                   page_keys_.empty() ? read_next_page_or_finish() : read_values();
+                   read_values();
                  });
   }
 
  private:
+  // Reads the values of the last keys in page_keys_, until no key is left.
   void read_values() {
+    if (page_keys_.empty()) return read_next_page_or_finish();
+    const std::size_t first = page_keys_.size() - std::min(page_keys_.size(), keys_per_request_);
     std::vector<std::string_view> mget_command = {"MGET"};
-    for (const resp::Value& key : page_keys_) mget_command.push_back(key.text);
+    for (std::size_t i = first; i < page_keys_.size(); ++i)
+      mget_command.push_back(page_keys_[i].text);
     std::string request;
     resp::append_command(request, mget_command);
-    send_request(std::move(request), [this](resp::Value& values) {
-      for (std::size_t i = 0; i < page_keys_.size(); ++i) {
-        resp::Value& value = values.elements.at(i);
+    send_request(std::move(request), [this, first](resp::Value& values) {
+      for (std::size_t i = first; i < page_keys_.size(); ++i) {
+        resp::Value& value = values.elements.at(i - first);
         if (value.kind != resp::Kind::kBulkString) continue;  // not a string, or removed after SCAN
         rows_.insert_or_assign(std::move(page_keys_[i].text), std::move(value.text));
       }
-      read_next_page_or_finish();
+      page_keys_.resize(first);
+      read_values();
     });
+  }
+
+  // Retries with fewer keys if the request or its reply was too large. Otherwise the scan fails.
+  void on_error_reply(std::string text) {
+    keys_per_request_ /= 2;
+    if (keys_per_request_ == 0 || text.find("too large") == std::string::npos)
+      return on_done_(to_database_error(std::move(text)));
+    if (page_keys_.empty()) return read_page();
+    read_values();
   }
 
   void read_next_page_or_finish() { cursor_ == "0" ? on_done_(std::move(rows_)) : read_page(); }
@@ -353,8 +369,7 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
     node_.execute(std::move(request), [self = shared_from_this(), on_reply](auto replies) {
       if (!replies) return self->on_done_(replies.error());
       resp::Value& reply = replies->front();
-      if (reply.kind == resp::Kind::kError)
-        return self->on_done_(to_database_error(std::move(reply.text)));
+      if (reply.kind == resp::Kind::kError) return self->on_error_reply(std::move(reply.text));
       on_reply(reply);
     });
   }
@@ -363,6 +378,7 @@ class PrefixScan : public std::enable_shared_from_this<PrefixScan> {
   Database::Callback<Database::Rows> on_done_;
   std::string match_pattern_;
   std::string cursor_ = "0";
+  std::size_t keys_per_request_ = 1000;
   std::vector<resp::Value> page_keys_;
   Database::Rows rows_;
 };

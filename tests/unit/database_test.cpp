@@ -277,6 +277,17 @@ TEST_CASE("an operation that can never fit is refused, not busy", "[database][wa
         Reason::kRefused);
 }
 
+TEST_CASE("a scan reads a page that is too large for one request", "[database][waits]") {
+  const TemporaryDir dir;
+  Database db = opened({.data_dir = dir / "data",
+                        .settings = {{"limits.max_key_size_bytes", "4096"},
+                                     {"limits.max_request_size_bytes", "131072"}}});
+  Database::Rows rows;
+  for (int i = 0; i < 50; ++i) rows[std::string(4000, 'k') + std::to_string(i)] = std::to_string(i);
+  for (const auto& [key, value] : rows) REQUIRE(db.set(key, value));
+  CHECK(value_of(db.scan("")) == rows);
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {
