@@ -288,6 +288,13 @@ TEST_CASE("a scan reads a page that is too large for one request", "[database][w
   CHECK(value_of(db.scan("")) == rows);
 }
 
+TEST_CASE("a script that answers TRYAGAIN runs only once", "[database]") {
+  const TemporaryDir dir;
+  Database db = opened(dir / "data");
+  CHECK_FALSE(db.command({"EVAL", "redis.call('INCR', 'n') return {err = 'TRYAGAIN later'}", "0"}));
+  CHECK(value_of(db.get("n")) == "1");
+}
+
 // ---- Several nodes ------------------------------------------------------------------------------
 
 std::map<std::uint64_t, std::string> three_members() {
