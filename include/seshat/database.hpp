@@ -96,6 +96,7 @@ class Database {
     std::map<std::string, std::string> settings = {};
 
     // The function that receives each log line, on any thread. If empty, nothing is logged.
+    // It must not use the database.
     LogSink log = write_to_stderr;
     LogLevel log_level = LogLevel::kWarn;
     // A function that is called once if the node has to stop, for example because its disk failed.

@@ -71,7 +71,8 @@ struct Limits {
   // The maximum length of an inline command, a header or a simple string (PROTO_INLINE_MAX_SIZE in
   // Redis).
   std::size_t max_inline_size_bytes = 65'536;
-  // The maximum depth of nested aggregates in a reply. Requests do not nest.
+  // The maximum depth of nested aggregates in a reply. Requests do not nest. Each level takes room on
+  // the stack when a Value is written or destroyed, so keep it below some thousands.
   std::size_t max_nesting = 32;
 
   // Returns limits for requests of up to `size_bytes`. If that size exceeds 64 MB, the limit on the
@@ -138,7 +139,7 @@ class RequestParser {
 
   // Returns the command name and its arguments after parse() has returned kComplete. The views
   // normally point into the read buffer. They are valid until the next parse() or until that buffer
-  // moves.
+  // moves. The views of a copied parser also end with those of the original.
   [[nodiscard]] std::span<const std::string_view> args() const { return args_; }
 
   // Returns the text of the error reply after parse() has failed, without the leading '-'.
@@ -210,7 +211,8 @@ class RequestParser {
 };
 
 // Appends replies to a string. For a RESP2 client, RESP3 types are converted as in Redis. No
-// function fails. The caller must give each aggregate the right number of elements.
+// function fails. The caller must give each aggregate the right number of elements. No argument
+// may point into the output.
 class Writer {
  public:
   // Creates a writer that appends to `out`, which must outlive the writer.
@@ -453,7 +455,8 @@ class ReplyParser {
 };
 
 // Writes `value` with its attributes and nested elements. Parsing the output gives an equal value,
-// except for NaN, and for RESP3 types that were written as RESP2.
+// except for what the protocol can't express: NaN, RESP3 types in RESP2, a null array in RESP3, and
+// line breaks in a simple string or an error.
 void write(Writer& writer, const Value& value);
 
 // Appends a request to `out`, as an array of bulk strings (spec: Sending commands to a Redis
