@@ -183,3 +183,16 @@ def test_the_counter_is_linearizable_through_faults(network, program, rounds):  
         clients.await_increments(500)
     print(f"{len(clients.calls)} calls, {sum(call.value is None for call in clients.calls)} of unknown outcome")
     assert violation(clients.calls) is None
+
+
+def test_the_leader_finds_a_restarted_member_without_dns(network, program):  # noqa: F811
+    members = [Member(network, program, number) for number in (1, 2, 3)]
+    assert eventually(lambda: all("the leader is" in member.server.log.read_text() for member in members))
+    leader = leader_of(members)
+    first, second = (member for member in members if member is not leader)
+    for is_dead in False, True:  # the first restart makes sure that the leader has dialled
+        network.dns.is_dead, count = is_dead, first.server.log.read_text().count("the leader is")
+        restart([first])
+        assert eventually(lambda: first.server.log.read_text().count("the leader is") > count)  # noqa: B023
+    second.server.kill()
+    assert leader.ask("incr") == ("+", b"1")

@@ -148,13 +148,14 @@ class Driver {
   struct MemberChange {
     raft::NodeId id;
     bool adds;
+    raft::Index first_index;  // a member that has this entry has been running since the call
     OnReply done;
     std::uint64_t deadline_ms;
   };
   struct Transfer {
     raft::Term term;
     Snapshot snapshot;
-    std::size_t offset = 0;
+    std::optional<std::size_t> offset = {};  // from the last receipt
     std::uint64_t deadline_ms = 0;
   };
   // The input and the output of one job of the state machine.
@@ -212,6 +213,7 @@ class Driver {
   std::map<std::uint64_t, Request> reads_;
   std::uint64_t last_read_id_ = 0;
   std::size_t running_query_count_ = 0;
+  bool is_change_proposed_ = false;  // `change_` is set once its first entry is applied
   std::optional<MemberChange> change_;
 
   std::map<raft::NodeId, Transfer> transfers_;
@@ -235,7 +237,7 @@ inline raft::Config Driver::config_of(MemberId id, const Members& founders) {
   config.lease_reads = false;  // so nothing depends on the speed of clocks
   config.halts_on_conflict = true;
   config.tick_interval_ms = kTickMs;
-  // Heartbeats queue behind entries. These values keep a leader in office on a slow link.
+  // Heartbeats queue behind entries, so the entries in flight must arrive within an election timeout.
   config.election_timeout_min_ms = 1000;
   config.election_timeout_max_ms = 2000;
   config.max_append_size_bytes = kPieceBytes;
@@ -323,7 +325,8 @@ inline void Driver::work() {
   }
   if (const std::optional<Reply> reply = change_ ? continue_member_change() : std::nullopt)
     std::exchange(change_, {})->done(*reply);
-  raft_.hold_proposals(is_disk_busy_);  // they can't be written yet, so let them share a message
+  // New entries wait for the running sync anyway, so let them share a message, too.
+  raft_.hold_proposals(raft_.durable_index() < raft_.handed_out_index());
   handle_ready();
   write_to_disk();
   answer_reads();
@@ -390,11 +393,15 @@ inline void Driver::fetch(const raft::Fetch& fetch) {
 }
 
 // Applies committed entries. Takes a snapshot when the log has outgrown the last one, so that the
-// cost of snapshots follows that of the log (thesis 5.1.2).
+// cost of snapshots follows that of the log (thesis 5.1.2). Waits longer while a follower is far
+// behind, because it would otherwise need one snapshot after the other.
 inline void Driver::apply(std::vector<raft::Entry> entries) {
   for (const raft::Entry& entry : entries) bytes_since_snapshot_ += entry.size_bytes();
   const std::size_t snapshot_bytes = stored_.snapshot.state ? stored_.snapshot.state->size() : 0;
-  const bool saves = bytes_since_snapshot_ > std::max(kMinLogBytesPerSnapshot, snapshot_bytes);
+  const bool is_log_needed =
+      raft_.is_leader() && raft_.compactable_index() < raft_.log().base_index();
+  const bool saves = bytes_since_snapshot_ >
+                     (is_log_needed ? 8 : 1) * std::max(kMinLogBytesPerSnapshot, snapshot_bytes);
   const auto batch = std::make_shared<Batch>(Batch{std::move(entries)});
   environment_.machine_worker(
       [&machine = environment_.machine, batch, saves] {
@@ -520,12 +527,14 @@ inline Failure Driver::failure(Kind kind, std::string text, bool may_have_run) c
 inline void Driver::change_member(MemberId id, const std::string& address, OnReply done) {
   if (id == 0 || address.size() > 1024)
     return done(failure(Kind::kRefused, "the id is 0, or the address is too long"));
+  if (change_ || std::exchange(is_change_proposed_, true))
+    return done(failure(Kind::kBusy, "another change of members is in progress"));
   const auto begin_change = [this, id, address, done = std::move(done)](const Reply& reply) {
+    is_change_proposed_ = false;
     if (!reply) return done(reply);
-    if (change_) return done(failure(Kind::kBusy, "another change of members is in progress"));
     if (!address.empty() && address != address_of(id))
       return done(failure(Kind::kRefused, "a member at " + address_of(id) + " has this id"));
-    change_ = {{id}, !address.empty(), done, now() + kMemberChangeTimeoutMs};
+    change_ = {{id}, !address.empty(), applied_.index(), done, now() + kMemberChangeTimeoutMs};
   };
   submit({begin_change, std::make_shared<std::string>(
                             std::string(1, kAddressTag).append(encode(std::pair(id, address))))});
@@ -547,16 +556,19 @@ inline std::optional<Reply> Driver::continue_member_change() {
 
   std::map<raft::NodeId, raft::PeerStatus> peers;
   for (const raft::PeerStatus& peer : raft_.peers()) peers[peer.id] = peer;
-  const bool has_caught_up = peers[id].reachable &&
-                             peers[id].match_index >= raft_.configuration_index() &&
-                             peers[id].match_index + kMaxOpenRequests >= raft_.commit_index();
+  const bool has_caught_up =
+      peers[id].match_index >= std::max(change_->first_index, raft_.log().base_index());
   std::erase(next.voters, id);
   std::erase(next.learners, id);
   if (change_->adds) (has_caught_up ? next.voters : next.learners).push_back(id);
-  if (!change_->adds && !next.is_quorum([&](raft::NodeId voter) {
-        return voter == raft_.id() || peers[voter].reachable;
-      }))
-    return failure(Kind::kRefused, "without that member, no majority would be running");
+  // Without a running majority of the next voters, the group would stop for good.
+  peers[raft_.id()] = {raft_.id(), {}, change_->first_index, false, true};
+  if (!next.is_quorum(
+          [&](raft::NodeId voter) { return peers[voter].match_index >= change_->first_index; })) {
+    if (next.is_quorum([&](raft::NodeId voter) { return peers[voter].reachable; }))
+      return std::nullopt;
+    return failure(Kind::kRefused, "after this change, no majority would be running");
+  }
   (void)raft_.change_members(now(), next.voters,
                              next.learners);  // if it refuses, work() tries again
   return std::nullopt;
@@ -575,13 +587,16 @@ inline void Driver::compact(raft::Payload state) {
   has_new_snapshot_ = true;
 }
 
-// Sends one piece. The next follows its receipt, so heartbeats get through between them.
+// Sends one piece. The next follows its receipt, so heartbeats get through between them. The first
+// piece is empty, and only asks where to continue.
 inline void Driver::send_piece(raft::NodeId to, Transfer& transfer) {
   transfer.deadline_ms = now() + kReceiptTimeoutMs;
   const raft::Payload state = transfer.snapshot.state;
-  if (!state || transfer.offset > state->size()) return;  // the peer has asked for nonsense
-  Piece piece{transfer.term, transfer.snapshot, transfer.offset, state->size()};
-  piece.snapshot.state = std::make_shared<std::string>(*state, transfer.offset, kPieceBytes);
+  const std::size_t offset = transfer.offset.value_or(0);
+  if (!state || offset > state->size()) return;  // the peer has asked for nonsense
+  Piece piece{transfer.term, transfer.snapshot, offset, state->size()};
+  piece.snapshot.state =
+      std::make_shared<std::string>(*state, offset, transfer.offset ? kPieceBytes : 0);
   send(to, piece);
 }
 

@@ -9,7 +9,7 @@
 //
 // A connection carries records (codec.hpp) in both directions. The first is a hello with the sender's
 // group and id, so that a wrong address does no harm. An empty record each second is a keepalive.
-// The next send() after a break dials again, and resolves the name again.
+// The next send() after a break dials again.
 //
 // Bounds:  kMaxConnections, each with one packet of input and kMaxQueuedBytes of output. Further
 //          packets are lost.
@@ -27,6 +27,7 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -81,6 +82,10 @@ class TcpTransport final : public Transport {
     std::string writing;  // empty unless a write is in progress
     std::string queued;   // waits for that write, or for the peer's hello
   };
+  struct Name {
+    std::vector<Tcp::endpoint> endpoints;  // the last answer of DNS
+    bool is_resolving = false;
+  };
   using ConnectionPtr = std::shared_ptr<Connection>;
 
   // Returns a handler for asio. It closes the connection after an error, and otherwise calls `next`.
@@ -97,6 +102,7 @@ class TcpTransport final : public Transport {
   }
   [[nodiscard]] ConnectionPtr find(MemberId peer) const;
   [[nodiscard]] ConnectionPtr dial(MemberId peer, const HostPort& address);
+  void connect(const ConnectionPtr& connection, const Name& name);
   void accept();
   void greet(const ConnectionPtr& connection);
   void read(const ConnectionPtr& connection);
@@ -114,6 +120,7 @@ class TcpTransport final : public Transport {
   const std::string address_;
   Events events_;
   Tcp::resolver resolver_{io_};
+  std::map<std::string, Name> names_;
   Tcp::acceptor acceptor_{io_};
   bool is_accepting_ = false;
   asio::steady_timer timer_{io_};
@@ -156,19 +163,39 @@ inline TcpTransport::ConnectionPtr TcpTransport::find(MemberId peer) const {
   return best;
 }
 
+// Dials a name's last IP addresses at once, and looks it up for the next time. So a slow or dead name
+// server does not keep members apart.
 inline TcpTransport::ConnectionPtr TcpTransport::dial(MemberId peer, const HostPort& address) {
   ConnectionPtr connection = connections_.emplace_back(std::make_shared<Connection>(io_));
   connection->peer = peer;
   connection->state = State::kResolving;
-  const auto connect = [this, connection](const Tcp::resolver::results_type& endpoints) {
-    connection->state = State::kGreeting;
-    asio::async_connect(
-        connection->socket, endpoints,
-        on_success(connection, [this, connection](const Tcp::endpoint&) { greet(connection); }));
+  Name& name = names_[join_host_port(address.host, address.port)];
+  const auto on_resolved = [this, connection, &name, alive = std::weak_ptr(lifetime_)](
+                               const asio::error_code& error,
+                               const Tcp::resolver::results_type& endpoints) {
+    if (alive.expired()) return;
+    name.is_resolving = false;
+    if (!error) name.endpoints.assign(endpoints.begin(), endpoints.end());
+    if (connection->state != State::kResolving) return;
+    if (error) return close(connection, error.message());
+    connect(connection, name);
   };
-  resolver_.async_resolve(address.host, std::to_string(address.port),
-                          Tcp::resolver::numeric_service, on_success(connection, connect));
+  asio::error_code is_no_ip;
+  if (const auto ip = asio::ip::make_address(address.host, is_no_ip); !is_no_ip) {
+    name.endpoints.assign(1, {ip, address.port});
+  } else if (!std::exchange(name.is_resolving, true)) {
+    resolver_.async_resolve(address.host, std::to_string(address.port),
+                            Tcp::resolver::numeric_service, on_resolved);
+  }
+  if (!name.endpoints.empty()) connect(connection, name);
   return connection;
+}
+
+inline void TcpTransport::connect(const ConnectionPtr& connection, const Name& name) {
+  connection->state = State::kGreeting;
+  asio::async_connect(
+      connection->socket, name.endpoints,
+      on_success(connection, [this, connection](const Tcp::endpoint&) { greet(connection); }));
 }
 
 inline void TcpTransport::accept() {
@@ -268,8 +295,7 @@ inline void TcpTransport::each_second() {
   if (!is_accepting_) accept();
   for (const ConnectionPtr& connection : std::vector(connections_)) {
     if (connection->state == State::kOpen) enqueue(connection, {});
-    if (connection->state != State::kResolving && ++connection->silent_seconds > kMaxSilentSeconds)
-      close(connection, "it does not answer");
+    if (++connection->silent_seconds > kMaxSilentSeconds) close(connection, "it does not answer");
   }
   timer_.expires_after(std::chrono::seconds(1));
   timer_.async_wait([this, alive = std::weak_ptr(lifetime_)](const asio::error_code&) {

@@ -17,12 +17,25 @@ struct Group {
   }
   bool one_in(std::uint64_t n) { return random() % n == 0; }
   void step() {
+    link_credit_bytes = slow_link.empty() ? 0 : link_credit_bytes + link_bytes_per_tick;
+    for (; !slow_link.empty() && slow_link[0].second.size() <= link_credit_bytes;
+         slow_link.pop_front()) {
+      link_credit_bytes -= slow_link[0].second.size();
+      members[slow_member - 1].driver->receive(slow_link[0].first, slow_link[0].second);
+    }
     for (Member& member : members) {
       member.tick();
-      for (int i = 0; i < 4; ++i) member.run(random() % 3);
+      for (int i = 0; i < 4; ++i) {
+        const std::size_t thread = random() % 3;
+        if (thread != Member::kDisk || member.id != hung_disk) member.run(thread);
+      }
       for (const auto& [to, packet] : std::exchange(member.sent, {})) {
         if (cut_off.contains(to) != cut_off.contains(member.id) || (is_lossy && one_in(50)))
           continue;
+        if (to == slow_member) {
+          slow_link.emplace_back(member.id, packet);
+          continue;
+        }
         members[to - 1].driver->receive(member.id, packet);
         if (is_lossy && one_in(20)) member.sent.emplace_back(to, packet);
       }
@@ -50,6 +63,9 @@ struct Group {
     member.driver->propose(command, keep_reply());
     return reply();
   }
+  void write_mb(int count) {
+    while (count-- > 0) REQUIRE(propose(leader(), std::string(kMaxCommandBytes, ' ')));
+  }
   Reply change(MemberId id, const std::string& address) {
     leader().driver->change_member(id, address, keep_reply());
     return reply();
@@ -59,6 +75,10 @@ struct Group {
   std::deque<Member> members;
   std::set<MemberId> cut_off;
   bool is_lossy = false;
+  MemberId hung_disk = 0;
+  MemberId slow_member = 0;  // gets its packets through `slow_link`
+  std::deque<std::pair<MemberId, std::string>> slow_link;
+  std::size_t link_bytes_per_tick = 0, link_credit_bytes = 0;
   std::optional<Reply> kept;
 };
 
@@ -161,15 +181,42 @@ TEST_CASE("a member whose disk fails stops, and the others continue", "[service]
   CHECK(group.propose(group.leader(), "z"));
 }
 
+TEST_CASE("a leader whose disk hangs during a snapshot is replaced", "[service]") {
+  Group group;
+  Member& leader = group.leader();
+  leader.driver->propose(std::string(kMaxCommandBytes, ' '),
+                         [&](const Reply&) { group.hung_disk = leader.id; });
+  group.await([&] { return group.hung_disk != 0; });
+  CHECK(!group.propose(leader, "x"));
+  CHECK(group.propose(group.leader(), "y"));
+}
+
+TEST_CASE("a member behind a slow link catches up with one snapshot", "[service]") {
+  const auto [bytes_per_tick, further_mb] = GENERATE(std::pair(2000U, 0), std::pair(20'000U, 12));
+  Group group;
+  group.write_mb(7);
+  group.slow_member = 4;
+  group.link_bytes_per_tick = bytes_per_tick;
+  group.leader().driver->change_member(4, "a", [](const Reply&) {});
+  group.write_mb(further_mb);
+  const Member& slow = group.members[3];
+  group.await([&] { return slow.journal.text == group.leader().journal.text; });
+  CHECK(slow.log.find("installs") != std::string::npos);
+  CHECK(slow.log.find("installs") == slow.log.rfind("installs"));
+}
+
 TEST_CASE("a mistaken change of members does not stop a service", "[service]") {
   Group group;
   const MemberId leader = group.leader().id, dead = leader % 3 + 1;
   group.cut_off = {dead, 4};
+  CHECK(group.change(leader, "").error().kind ==
+        Failure::Kind::kRefused);  // before the death shows
   CHECK(group.change(4, "wrong").error().kind == Failure::Kind::kTimeout);
-  CHECK(group.change(leader, "").error().kind == Failure::Kind::kRefused);
   CHECK(group.change(dead, "other").error().kind == Failure::Kind::kRefused);
   group.cut_off = {dead};
-  CHECK(group.change(4, "right"));
+  group.leader().driver->change_member(4, "right", group.keep_reply());
+  group.leader().driver->change_member(4, "second", [](const Reply& reply) { CHECK(!reply); });
+  CHECK(group.reply());
   CHECK(group.change(dead, ""));
   CHECK(group.change(leader, ""));
   REQUIRE(group.propose(group.leader(), "x"));
