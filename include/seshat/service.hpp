@@ -28,6 +28,7 @@
 #include <future>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <thread>
 #include <utility>
@@ -84,14 +85,14 @@ class Node {
   }
   // Adds a member that you have started with a new id and an empty folder. Returns "" when it has
   // caught up and votes. After a minute, the call fails but the copying continues: repeat the call,
-  // or remove the member.
+  // or remove the member. That also cancels a running call.
   [[nodiscard]] Reply add_member(MemberId id, const std::string& address) {
     if (!split_host_port(address))
       return Failure{Failure::Kind::kRefused, invalid_address(address), status().leader};
     return await<Reply>([&](const OnReply& done) { driver_->change_member(id, address, done); });
   }
-  // Removes a member, which may be dead or the leader. Returns "" when it is no member; then stop its
-  // process. Fails with kRefused if the others would have no running majority.
+  // Removes a member, which may be dead or the leader. Returns "" when it is no member, even if it
+  // never was; then stop its process. Fails with kRefused if the others would have no running majority.
   [[nodiscard]] Reply remove_member(MemberId id) {
     return await<Reply>([&](const OnReply& done) { driver_->change_member(id, "", done); });
   }
@@ -212,7 +213,9 @@ inline Result<void> Node::check(const Options& options) {
   if (options.founders.empty()) return Error{"the options name no founders"};
   if (!options.founders.contains(options.id) && options.address.empty())
     return Error{"member " + std::to_string(options.id) + " is no founder, so it needs an address"};
+  std::set<std::string> addresses;
   for (const auto& [id, address] : options.founders) {
+    if (!addresses.insert(address).second) return Error{"two founders have the address " + address};
     if (!split_host_port(address)) return Error{invalid_address(address)};
   }
   return {};

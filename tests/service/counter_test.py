@@ -42,10 +42,10 @@ def program(tmp_path_factory):
     return folder / "counter"
 
 
-def test_the_pages_show_the_core_of_the_example():
-    for page in "README.md", "docs/service.md":
-        (block,) = re.findall(r"```cpp\n(struct Counter.*?)```", (ROOT / page).read_text(), re.DOTALL)
-        assert all(line.split("//")[0].strip() in EXAMPLE.read_text() for line in block.splitlines())
+def test_the_code_of_the_pages_compiles():
+    core, *others = re.findall(r"```cpp\n(.*?)```", (ROOT / "docs/service.md").read_text(), re.DOTALL)
+    assert core in (ROOT / "README.md").read_text() and re.search(r"struct .*} counter;", core, re.DOTALL)[0] in EXAMPLE.read_text()
+    subprocess.run(["c++", "-std=c++20", "-fsyntax-only", "-Iinclude", "-xc++", "-"], input="".join([core, *others]), text=True, cwd=ROOT, check=True)
 
 
 def test_the_commands_of_the_page_start_a_group(program, folder, cleanup):

@@ -4,8 +4,8 @@
 //   std::string bytes = encode(message);
 //   std::optional<raft::Message> same = decode<raft::Message>(bytes);
 //
-//   a number, bool or enum    8 bytes, the lowest first
-//   a string or a list        its length, then its content
+//   an integer, bool or enum  8 bytes, the lowest first
+//   a string, list, set, map  its length, then its content
 //   a pointer or an optional  0, or 1 and the value
 //   a variant                 the number of its alternative, then the value
 //   a struct                  its fields, in the order of fields()
@@ -127,6 +127,9 @@ void fields(Struct& v, auto& io) {
   } else if constexpr (std::is_same_v<Type, raft::InstallSnapshot>) {
     io(v.snapshot);
   } else if constexpr (!std::is_empty_v<Type>) {
+    static_assert(
+        requires { Type::fields(v, io); },
+        "this type can't be encoded: see the table at the top of service/codec.hpp");
     Type::fields(v, io);
   }
 }

@@ -65,6 +65,7 @@ using Query = std::function<std::string()>;
 struct Status {
   MemberId leader = 0;  // 0: unknown
   Members voters;
+  Members joining;  // added, but without a vote so far
   std::uint64_t applied_index = 0;
   std::string failure;  // why this member has stopped; empty while it runs
 };
@@ -264,10 +265,13 @@ inline Driver::Driver(MemberId id, const Members& founders, Stored stored, Envir
 inline Status Driver::status() const {
   Status status{stop_reason_ ? 0 : raft_.leader().value,
                 {},
+                {},
                 applied_.index().value,
                 stop_reason_.value_or("")};
   for (const raft::NodeId voter : applied_.position.configuration.voters)
     status.voters[voter.value] = address_of(voter.value);
+  for (const raft::NodeId learner : applied_.position.configuration.learners)
+    status.joining[learner.value] = address_of(learner.value);
   return status;
 }
 
@@ -276,7 +280,8 @@ inline Status Driver::status() const {
 inline void Driver::tick() {
   if (stop_reason_) return;
   raft_.tick(now());
-  fail_requests_due_by(now(), Kind::kTimeout, "no majority has answered in time");
+  fail_requests_due_by(now(), Kind::kTimeout,
+                       "no majority has answered in time, or this member is not in the group");
   std::erase_if(transfers_, [this](const auto& transfer) {
     if (now() < transfer.second.deadline_ms) return false;
     raft_.snapshot_ended(now(), transfer.first, {});  // Raft asks again when the peer answers
@@ -288,7 +293,12 @@ inline void Driver::receive(MemberId from, std::string_view packet) {
   const std::optional<Packet> decoded = decode<Packet>(packet);
   if (!decoded || stop_reason_) return;
   if (logged_problems_.erase(from) != 0) environment_.log("reaches member " + std::to_string(from));
+  const bool had_forgotten = raft_.has_forgotten();
   std::visit([&](const auto& content) { take({from}, content); }, *decoded);
+  if (raft_.has_forgotten() && !had_forgotten)
+    environment_.log(
+        "WARNING: the folder was emptied or set back, which can lose commands; no vote until it "
+        "has caught up");
   if (raft_.has_halted())
     stop("member " + std::to_string(from) +
          " has committed other entries, so a folder was lost or set back");
@@ -426,7 +436,13 @@ inline void Driver::note_applied(const raft::Entry& entry) {
   raft::Snapshot& position = applied_.position;
   position.last_included_index = entry.index;
   position.last_included_term = entry.term;
-  if (entry.configuration) position = {entry.index, entry.term, *entry.configuration, entry.index};
+  if (entry.configuration) {
+    position = {entry.index, entry.term, *entry.configuration, entry.index};
+    std::string line = "the voters change to";
+    for (const raft::NodeId voter : position.configuration.voters)
+      line.append(" ").append(std::to_string(voter.value));
+    if (position.configuration.is_joint()) environment_.log(line);
+  }
   if (!entry.data || !entry.data->starts_with(kAddressTag)) return;
   const auto member = decode<std::pair<MemberId, std::string>>(entry.data->substr(1));
   if (member && !member->second.empty() && !position.configuration.is_voter({member->first}))
@@ -527,6 +543,13 @@ inline Failure Driver::failure(Kind kind, std::string text, bool may_have_run) c
 inline void Driver::change_member(MemberId id, const std::string& address, OnReply done) {
   if (id == 0 || address.size() > 1024)
     return done(failure(Kind::kRefused, "the id is 0, or the address is too long"));
+  for (const auto& [other, its_address] : applied_.addresses) {
+    if (other != id && its_address == address && raft_.configuration().has({other}))
+      return done(failure(Kind::kRefused, "member " + std::to_string(other) + " has this address"));
+  }
+  if (change_ && change_->adds && change_->id.value == id && address.empty())
+    std::exchange(change_, {})
+        ->done(failure(Kind::kRefused, "the member is being removed again", true));
   if (change_ || std::exchange(is_change_proposed_, true))
     return done(failure(Kind::kBusy, "another change of members is in progress"));
   const auto begin_change = [this, id, address, done = std::move(done)](const Reply& reply) {
@@ -547,9 +570,13 @@ inline std::optional<Reply> Driver::continue_member_change() {
   raft::Configuration next = raft_.configuration();
   const bool is_settled = !next.is_joint() && raft_.configuration_index() <= raft_.last_applied();
   if (is_settled && (change_->adds ? next.is_voter(id) : !next.has(id))) return Reply("");
-  if (now() >= change_->deadline_ms)
-    return failure(Kind::kTimeout,
-                   "the change has not finished: check that all members run, and repeat it", true);
+  if (now() >= change_->deadline_ms) {
+    const std::string problem =
+        logged_problems_.contains(id.value) ? logged_problems_[id.value] : "it is slow";
+    return failure(
+        Kind::kTimeout,
+        "the change of member " + std::to_string(id.value) + " has not finished: " + problem, true);
+  }
   if (!raft_.is_leader() && raft_.last_applied() == raft_.commit_index())
     return failure(Kind::kNotLeader, "this member no longer leads", true);
   if (!is_settled || !raft_.is_leader()) return std::nullopt;

@@ -28,7 +28,7 @@ using Members = std::map<MemberId, std::string>;  // each with its address, "hos
 // Your data. Each member has a copy, which must be empty at the start: it is rebuilt from the disk.
 //
 // These functions, and the queries of read(), run one at a time, so they need no lock. They may be
-// slow. An exception ends the process.
+// slow. An exception ends the process: from apply(), on every member and at each restart.
 class StateMachine {
  public:
   virtual ~StateMachine() = default;

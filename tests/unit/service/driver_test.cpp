@@ -13,7 +13,7 @@ namespace seshat::service::test::driver_test {
 struct Group {
   explicit Group(std::uint64_t seed = 1) : random(seed) {
     for (MemberId id = 1; id <= 5; ++id)
-      members.emplace_back(id, Members{{1, "a"}, {2, "a"}, {3, "a"}});
+      members.emplace_back(id, Members{{1, "1"}, {2, "2"}, {3, "3"}});
   }
   bool one_in(std::uint64_t n) { return random() % n == 0; }
   void step() {
@@ -122,9 +122,8 @@ TEST_CASE("a service keeps the promises of its replies through random faults", "
       clients.use(member, group.one_in(20) ? 100'000 : 0);
       if (group.one_in(150)) member.restart();
       if (group.one_in(200)) group.cut_off = {group.random() % 8, group.random() % 8};
-      if (group.one_in(50))
-        member.driver->change_member(1 + group.random() % 5, group.one_in(3) ? "" : "a",
-                                     [](auto) {});
+      if (const MemberId id = 1 + group.random() % 5; group.one_in(50))
+        member.driver->change_member(id, group.one_in(3) ? "" : std::to_string(id), [](auto) {});
     }
     group.cut_off.clear();
     for (int i = 0; i < 400; ++i) group.step();
@@ -205,6 +204,28 @@ TEST_CASE("a member behind a slow link catches up with one snapshot", "[service]
   CHECK(slow.log.find("installs") == slow.log.rfind("installs"));
 }
 
+TEST_CASE("removing a member cancels its addition", "[service]") {
+  Group group;
+  group.cut_off = {4};
+  CHECK(group.change(4, "1").error().text.starts_with("member 1 has this address"));
+  Driver& leader = *group.leader().driver;
+  bool has_failed = false;
+  leader.change_member(4, "typo", [&](const Reply& reply) { has_failed = !reply; });
+  group.await([&] { return leader.status().joining == Members{{4, "typo"}}; });
+  CHECK((group.change(4, "") && has_failed && leader.status().joining.empty()));
+}
+
+TEST_CASE("a member warns if its folder was emptied", "[service]") {
+  Group group;
+  Member& follower = group.members[group.leader().id % 3];
+  REQUIRE(group.propose(group.leader(), "x"));
+  group.await([&] { return follower.journal.text == "x"; });
+  follower.disk.stored = {};
+  follower.restart();
+  group.await([&] { return follower.journal.text == "x"; });
+  CHECK(follower.log.find("WARNING") != std::string::npos);
+}
+
 TEST_CASE("a mistaken change of members does not stop a service", "[service]") {
   Group group;
   const MemberId leader = group.leader().id, dead = leader % 3 + 1;
@@ -220,7 +241,8 @@ TEST_CASE("a mistaken change of members does not stop a service", "[service]") {
   CHECK(group.change(dead, ""));
   CHECK(group.change(leader, ""));
   REQUIRE(group.propose(group.leader(), "x"));
-  CHECK(group.leader().driver->status().voters == Members{{dead % 3 + 1, "a"}, {4, "right"}});
+  CHECK(group.leader().driver->status().voters ==
+        Members{{dead % 3 + 1, std::to_string(dead % 3 + 1)}, {4, "right"}});
 }
 
 }  // namespace seshat::service::test::driver_test

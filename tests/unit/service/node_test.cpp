@@ -65,6 +65,7 @@ TEST_CASE("a service refuses wrong options, and the folder of another member", "
   const Members founders = {{1, site.address()}};
   CHECK(site.open(0, founders) == "no member may have the id 0");
   CHECK(site.open(1, {{1, "nowhere"}}).ends_with("host:port"));
+  CHECK(site.open(1, {{1, "a:1"}, {2, "a:1"}}).starts_with("two founders"));
   CHECK(site.open(2, founders).empty());  // a mistake that can still be corrected
   REQUIRE(site.open(1, founders).empty());
   REQUIRE(site.node->propose("x"));
