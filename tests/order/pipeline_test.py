@@ -3,6 +3,7 @@
 import pytest
 from resp import Connection
 
+from ..shards.cluster import keys_of_shards
 from .cluster import STABLE_LEADER, Cluster, info, last_index
 
 pytestmark = [pytest.mark.waits, pytest.mark.xdist_group("order-pipeline")]
@@ -57,6 +58,18 @@ def test_reads_make_no_log_entry(cluster, client, kind):
     for count in 1, 20:
         assert client.pipeline(READS[kind] * count)[-1] in (b"value", [b"value"])
     assert last_index(leader) == before
+
+
+def test_a_transaction_that_reads_several_shards_makes_no_log_entry(start_cluster, connect):
+    node, (text, fields, absent) = start_cluster(1, shards=3).leader(), keys_of_shards(3)
+    client = connect(node)
+    client.pipeline([("SET", text, "value"), ("HSET", fields, "field", 1)])
+    reads = [("WATCH", text), ("MULTI",), ("HGETALL", fields), ("MGET", absent, text), ("EXEC",)]
+    before = sum(last_index(node, shard) for shard in (1, 2, 3))
+    for _ in range(50):
+        assert client.pipeline(reads)[-1] == [[b"field", b"1"], [None, b"value"]]
+    assert sum(last_index(node, shard) for shard in (1, 2, 3)) - before < 10  # the first makes a shard track its absent keys
+    assert client.pipeline([reads[0], ("SET", text, "new"), *reads[1:]])[-1] is None
 
 
 @pytest.mark.parametrize("kind", ["get", "script", "transaction"])

@@ -5,6 +5,7 @@
 //                 keys   each command, after its number of words
 //
 // A watched key comes first, as a command without a name: "" KEY MOD_INDEX STORAGE_NUMBER.
+// The command "" alone replies with the version of all keys (kv/shards/versioned_read.hpp).
 // Clients can't send this command; server/requests/transaction.hpp uses it.
 //
 // Threads: any thread that may use `call.rows`.
@@ -17,6 +18,7 @@
 
 #include "seshat/kv.hpp"
 #include "seshat/kv/repeatable_read.hpp"
+#include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/kv/transaction.hpp"
 
 namespace seshat {
@@ -42,6 +44,25 @@ inline Lookup check_watched_key(const ReadCall& call) {
   return is_unchanged ? Lookup::kFound : Lookup::kAbsent;
 }
 
+// Replies with the version of the keys in `call.args`, which begin at position 2. Returns kAbsent if a
+// key could change without a new version: through a consumer group, or a field that expires.
+inline Lookup reply_with_version_of_keys(const ReadCall& call, resp::Writer& reply) {
+  ReadScratch scratch;
+  for (const std::string_view key : call.args.subspan(2)) {
+    StoredValue value;
+    const Lookup lookup =
+        read_value(call.rows, call.database_storage_number, slot_of(key), key, scratch, value);
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+    if (lookup == Lookup::kFound &&
+        (value.type == ValueType::kStream || has_field_expiry_times(value)))
+      return Lookup::kAbsent;
+  }
+  std::uint64_t version = 0;
+  const Lookup lookup = versioned_read::compute_version_of_keys(call, version);
+  reply.integer(static_cast<std::int64_t>(version));
+  return lookup;
+}
+
 inline Lookup run_transaction_part(const ReadCall& part, KeyAccessTimes* access_times,
                                    resp::Writer& reply) {
   if (part.args.size() == 4 && part.args[0].empty()) return check_watched_key(part);
@@ -63,16 +84,20 @@ inline Lookup run_read_only_transaction(const ReadCall& call, resp::Writer& repl
     return reason;
   };
   ArgumentReader in(call.args.subspan(1));
-  (void)in.take_arguments(in.take_number());
+  const std::size_t key_count = in.take_arguments(in.take_number()).size();
   while (!in.at_end()) {
     const Args args = in.take_arguments(in.take_number());
-    ReadCall part{rows, args, 0, call.scratch, times};
+    const bool asks_for_version = args.size() == 1 && args[0].empty();
+    ReadCall part{rows, asks_for_version ? call.args.first(2 + key_count) : args, 0, call.scratch,
+                  times};
     part.first_key_position = kNoKeyPosition;
     part.budget = call.budget;
     part.database = call.database;
     part.database_storage_number = call.database_storage_number;
     part.is_in_transaction_or_script = true;
-    if (const Lookup lookup = run_transaction_part(part, call.key_access_times, reply);
+    if (const Lookup lookup = asks_for_version
+                                  ? reply_with_version_of_keys(part, reply)
+                                  : run_transaction_part(part, call.key_access_times, reply);
         lookup != Lookup::kFound)
       return stop(lookup);
     if (call.scratch.is_budget_exceeded ||

@@ -57,6 +57,8 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     set_access(operation);
     if (!try_start()) return set_operation_to_retry(codec::encode(operation));
     if (access == Access::kRead) return try_as_read(operation);
+    if (access == Access::kExclusive && read_executor_ != nullptr)
+      return try_as_multi_shard_read(operation);
     mark_for_shard(operation);
     maybe_save_for_retry(operation);
     std::vector<std::string> encoded_reads;
@@ -77,7 +79,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
     slow_attempt_index_.reset();
     if (!carried_reads_.empty()) finish_carried_reads(outcome.carried_replies);
-    if (route.multi_shard_mask != 0) record_multi_shard_commit();
+    if (route.multi_shard_mask != 0 && read_executor_ == nullptr) record_multi_shard_commit();
     requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
     const bool has_script_written =
         !outcome.called_commands.empty() &&
@@ -199,7 +201,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (route.multi_shard_mask != 0 || operation.step_budget == StepBudget::kLarge ||
         operation.type == OperationType::kChangeAclUsers) {
       access = Access::kExclusive;
-      read_executor_ = nullptr;
+      if (route.multi_shard_mask == 0 || script_id_ != 0) read_executor_ = nullptr;
       return requests.delay_later_requests(*this);
     }
     access = read_executor_ != nullptr ? Access::kRead : Access::kWrite;
@@ -290,6 +292,14 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     attempt.script_tracking_epoch = script_tracking_epoch;
     requests.order.replace(*this, attempt);
     attempt.begin();
+  }
+  void try_as_multi_shard_read(const Operation& operation) {
+    set_operation_to_retry(codec::encode(operation));
+    requests.mark_next_as_sub_request(*this);
+    auto& attempt = requests.add<MultiShardReadAttempt>(&kReadOnlyTransactionCommand, 0, 0,
+                                                        *read_executor_, operation);
+    requests.order.replace(*this, attempt);
+    attempt.begin_round();
   }
   [[nodiscard]] Request& parent_request() override { return *this; }
   void on_reply(std::string attempt_reply, std::optional<Refusal> refusal) override {
