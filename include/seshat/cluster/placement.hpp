@@ -651,17 +651,17 @@ inline void Placement::reconcile_members(Replica& replica) {
   if (voters == wanted_replicas) return;
   std::vector<NodeId> ready_members = members_ready_to_vote(raft, shard.id(), min_match_index);
   std::erase_if(ready_members, [&](NodeId node) { return !contains_node(wanted_replicas, node); });
-  if (!std::ranges::includes(ready_members, nodes_to_add) ||
-      ready_members.size() < raft::majority_of(wanted_replicas.size()))
-    return;
-  if (contains_node(wanted_replicas, self_id()))
-    return (void)replica.change_members(wanted_replicas, {});
+  if (!std::ranges::includes(ready_members, nodes_to_add)) return;
+  // Do not wait for the other voters: this leader may be the reason why they lag.
   const auto successor = std::ranges::find_first_of(ready_members, voters);
-  if (successor != ready_members.end()) {
+  if (!contains_node(wanted_replicas, self_id()) && successor != ready_members.end()) {
     replica.request_leadership_transfer(*successor);
     shard.next_reconcile_at_ms = now_ms + kLeaderTransferRetryIntervalMs;
     return;
   }
+  if (ready_members.size() < raft::majority_of(wanted_replicas.size())) return;
+  if (contains_node(wanted_replicas, self_id()))
+    return (void)replica.change_members(wanted_replicas, {});
   voters.insert(voters.end(), nodes_to_add.begin(), nodes_to_add.end());
   (void)replica.change_members(voters, {});
 }
