@@ -60,6 +60,17 @@ def test_reads_make_no_log_entry(cluster, client, kind):
     assert last_index(leader) == before
 
 
+def test_the_messages_of_scripts_keep_their_order_across_shards(start_cluster, connect):
+    nodes, keys = start_cluster(3, shards=3).running(), keys_of_shards(3)
+    client, subscribers, texts = connect(nodes[0]), [connect(node) for node in nodes], [b"%d" % number for number in range(100)]
+    for subscriber in subscribers:
+        subscriber("SUBSCRIBE", "news")
+    for number, text in enumerate(texts):
+        client("EVAL", "redis.call('PUBLISH', 'news', ARGV[1])", 1, keys[number // 2 % 3], text)
+    for subscriber in subscribers:
+        assert [subscriber.result()[-1] for _ in texts] == texts
+
+
 def test_a_transaction_that_reads_several_shards_makes_no_log_entry(start_cluster, connect):
     node, (text, fields, absent) = start_cluster(1, shards=3).leader(), keys_of_shards(3)
     client = connect(node)

@@ -102,7 +102,11 @@ class PubSubRelay {
                                 std::string_view payload) {
     const PubSubMessageId id{script_publisher_id(group), entry_index.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
-    if (predecessor.source != self_id_ && !host_.is_connected(predecessor.source)) predecessor = {};
+    const bool follows_script =
+        predecessor.source == script_publisher_id(GroupId{predecessor.source.value & 0xff});
+    if (!follows_script && predecessor.source != self_id_ &&
+        !host_.is_connected(predecessor.source))
+      predecessor = {};
     if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload)) {
       subscribers_->deliver(is_sharded, channel, payload);
     }
@@ -121,6 +125,10 @@ class PubSubRelay {
   // messages are delivered after that message.
   [[nodiscard]] PubSubMessageId last_sent_message_id() const {
     return message_id_if_recent(last_sent_message_);
+  }
+  // The same for the last message that a script of this node has published in `group`.
+  [[nodiscard]] PubSubMessageId last_script_message_id(GroupId group) {
+    return message_id_if_recent(last_script_messages_[group]);
   }
   // Records that the script at `entry_index` has published Pub/Sub messages, so that this node's
   // later messages are delivered after them. Call it when a local client gets the script's reply.

@@ -189,7 +189,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // client normally gets a MOVED redirect.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     operation.origin = {};  // a retry still has that of its last attempt
-    if (operation.type == OperationType::kScripts)
+    if (operation.type == OperationType::kScripts && operation.preceding_message.number == 0)
       operation.preceding_message = environment_.pubsub_relay.last_sent_message_id();
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation)) {
       waiter.on_failed(Refusal::kRequestTooLarge);

@@ -65,6 +65,7 @@ struct Session {
   bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
   std::uint64_t written_groups_mask = 0;
+  GroupId last_message_shard;  // where a script has published the client's last message, or 0
   // Whether to disconnect the client when the outcome of a write is unknown. If false, the client
   // gets an error instead. Set by client.on_unknown_outcome.
   bool closes_on_unknown_outcome = false;
@@ -269,6 +270,7 @@ class ServerControl {
   // messages are delivered, which keeps them in order. The arguments identify the Raft log entry
   // that ran the script.
   virtual void record_script_publish(GroupId /*group*/, Index /*entry_index*/) {}
+  [[nodiscard]] virtual PubSubMessageId last_script_message_id(GroupId /*group*/) { return {}; }
   // Returns whether PUBLISH may run now. PUBLISH must wait while earlier messages are queued for
   // delivery (server/pubsub/message_backlog.hpp). The server retries it when that queue is empty.
   [[nodiscard]] virtual bool can_publish_now() const { return true; }

@@ -270,6 +270,9 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void record_script_publish(GroupId group, Index entry_index) override {
     node_->pubsub_relay().on_script_published(group, entry_index);
   }
+  [[nodiscard]] PubSubMessageId last_script_message_id(GroupId group) override {
+    return node_->pubsub_relay().last_script_message_id(group);
+  }
   [[nodiscard]] bool can_publish_now() const override { return !broker_->has_backlog(); }
   [[nodiscard]] bool try_subscribe_to_peers() override {
     return node_->pubsub_relay().try_resume_all_peers();

@@ -50,6 +50,7 @@ struct PublishedMessage {
   std::optional<bool> tls_filter = {};
   std::uint32_t database = 0;     // database that the publisher has selected
   bool counts_all_nodes = false;  // the publisher wants the number of receivers on all nodes
+  GroupId preceding_shard = {};   // see Session::last_message_shard
 
   [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;

@@ -8,7 +8,7 @@
 // A message that a script publishes travels through the Raft log. All other messages are sent
 // directly by their node. Either path may be faster. So each message waits for its predecessor: the
 // last message that the same node sent on the other path. A predecessor is always older, so two
-// messages never wait for each other.
+// messages never wait for each other. With shards, the predecessor may be in the log of another shard.
 //
 // Guarantees: The messages of each source keep their order.
 // Bounds:     A predecessor may be lost, so a message waits for at most kMaxWaitMs. If the waiting

@@ -121,7 +121,8 @@ inline void publish(const LocalCall& call, bool is_shard_channel) {
                            is_shard_channel,
                            {},
                            call.session.database,
-                           call.server.acts_as_one_server(call.session)});
+                           call.server.acts_as_one_server(call.session),
+                           std::exchange(call.session.last_message_shard, {})});
   call.reply().integer(receiver_count);
 }
 

@@ -41,8 +41,9 @@ class MessageBroker final : private LocalSubscribers {
 
   // Sends a message to the subscribers of all nodes. Returns the number of receivers.
   std::size_t publish(const PublishedMessage& message) {
-    const GroupId shard =
-        message.database == 0 ? GroupId{} : server_.routing().shard_of(message.database, 0);
+    const GroupId shard = message.database == 0 || message.preceding_shard != GroupId{}
+                              ? message.preceding_shard
+                              : server_.routing().shard_of(message.database, 0);
     const bool must_deliver_now = node_.pubsub_relay().publish_to_peers(
         message.is_sharded, message.channel, message.text, shard);
     const bool may_match_patterns = !has_backlog();

@@ -60,6 +60,8 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (access == Access::kExclusive && read_executor_ != nullptr)
       return try_as_multi_shard_read(operation);
     mark_for_shard(operation);
+    if (operation.type == OperationType::kScripts)
+      operation.preceding_message = last_message_in_other_shard();
     maybe_save_for_retry(operation);
     std::vector<std::string> encoded_reads;
     carried_reads_ = requests.order.take_reads_before(*this);
@@ -88,8 +90,10 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     const bool has_reply = outcome.kind == Outcome::Kind::kReply;
     const bool had_no_effect =
         outcome.kind == Outcome::Kind::kAborted || outcome.kind == Outcome::Kind::kLimitExceeded;
-    if (outcome.detail_as<Index>() != Index{})
+    if (outcome.detail_as<Index>() != Index{}) {
       requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
+      requests.session.last_message_shard = route.group;
+    }
     if (!had_no_effect && (requests.is_disconnected || !has_reply)) on_replies_discarded();
     if (requests.is_disconnected) return requests.finish(*this);
     if (!had_no_effect) requests.track_script_keys(script_tracking_epoch, outcome.called_commands);
@@ -195,6 +199,12 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     encoded_retry_operation_ = std::move(encoded_operation);
   }
 
+  // Returns the client's last message if a script in another shard has published it, or else {}.
+  [[nodiscard]] PubSubMessageId last_message_in_other_shard() const {
+    const GroupId shard = requests.session.last_message_shard;
+    if (shard == GroupId{} || shard == route.group) return {};
+    return requests.host.control().last_script_message_id(shard);
+  }
   // Describes the request to the RequestOrder.
   void set_access(const Operation& operation) {
     if (sub_request_receiver != nullptr) return;
