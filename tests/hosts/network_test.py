@@ -87,6 +87,8 @@ def test_nodes_learn_a_new_address_although_dns_has_the_old_one(network):
 def test_a_member_keeps_its_name_and_a_new_one_needs_none(network):
     """Without initial_members, a node announces its short host name, which nobody resolves here."""
     first, second, _ = await_ready(start_three(network))
+    # Until it has stored the list of members, a founder needs its first settings.
+    assert eventually(lambda: second.of_groups("applied_index")[0] >= second.of_groups("configuration_index")[0] > 0)
     second.server.stop(signal.SIGTERM)
     second.flags = ["--join=kv-1.test:7379"]
     await_ready([second.start(), Node(network, 4, *second.flags).start()])
