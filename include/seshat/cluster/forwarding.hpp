@@ -130,7 +130,7 @@ class RequestForwarder {
     batch.read_waiters.push_back(&waiter);
   }
   // Sends a read to the leader for execution. It may overtake writes that are still unanswered.
-  void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, std::string body,
+  void forward_read_to_leader(GroupId group, std::uint64_t after_write_id, const std::string& body,
                               Waiter& waiter) {
     const Leadership leadership = leadership_of(group);
     if (leadership.leader == NodeId{}) return waiter.on_failed(refusal_for_unknown_leader(group));

@@ -179,7 +179,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (!environment_.lifecycle.is_serving() || !should_forward_request(waiter))
       return waiter.on_failed(Refusal::kNotLeader);
     request_forwarder_.forward_read_to_leader(group, last_write.forwarded_request_id,
-                                              std::move(encoded_request), waiter);
+                                              encoded_request, waiter);
   }
   [[nodiscard]] bool should_wait_for_election(GroupId group) const override {
     return pending_elections_.is_awaiting_leader(group);

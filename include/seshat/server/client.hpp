@@ -170,9 +170,10 @@ struct Client final : ClientSocket {
     if (is_closed || has_received_eof) return true;
 #ifdef POLLRDHUP
     pollfd descriptor{socket.native_handle(), POLLRDHUP, 0};
-    if (poll(&descriptor, 1, 0) == 1) return true;
-#endif
+    return poll(&descriptor, 1, 0) == 1;
+#else
     return false;
+#endif
   }
   // Returns whether the input buffer or the socket has unprocessed bytes from the client.
   [[nodiscard]] bool has_unprocessed_input() const {
