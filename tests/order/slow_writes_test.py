@@ -106,3 +106,12 @@ def test_a_follower_answers_reads_while_it_is_one_slow_write_behind(start_cluste
     resume(follower)
     assert reader("GET", "counter") == b"1"
     assert info(follower)["raft_group_1_applied_index"] < first_index
+
+
+def test_a_very_large_write_is_replicated_only_once(start_cluster, connect):
+    node = start_cluster(1).leader()
+    client = connect(node)
+    client("SET", "first", 1)
+    before = last_index(node)
+    client("MSET", *(word for number in range(40_000) for word in (number, "x" * 250)))
+    assert info(node)["applied_steps"] > FIRST_BUDGET_STEPS and last_index(node) == before + 1

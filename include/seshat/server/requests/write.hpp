@@ -226,6 +226,13 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
                                  access == Access::kRead ? carried_reads::kMaxRequestBytes
                                                          : carried_reads::kMaxWriteBytes);
   }
+  // Returns whether the write gets the whole limit of steps at once, because replicating it twice
+  // would delay others more. A script never does, because it may be endless.
+  [[nodiscard]] bool is_too_large_to_repeat(const Operation& operation) const {
+    constexpr std::size_t kMaxRepeatedBytes = 8 << 20;
+    return !has_scripts(operation.type) && route.multi_shard_mask == 0 &&
+           TransactionQueue::command_size_bytes(operation.arguments) > kMaxRepeatedBytes;
+  }
   // Marks `operation`, so that the shard refuses this write if it has refused an earlier write from
   // the same connection.
   void mark_for_shard(Operation& operation) {
@@ -243,7 +250,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     }
     if (operation.type == OperationType::kChangeAclUsers || (!has_shards && !has_budgets)) return;
     if (has_budgets && operation.step_budget == StepBudget::kFull &&
-        !is_set_or_delete(operation.type))
+        !is_set_or_delete(operation.type) && !is_too_large_to_repeat(operation))
       operation.step_budget = StepBudget::kSmall;
     operation.routing_epoch = route.routing_epoch;
     operation.may_wait_for_locks = is_retried_alone() || sub_request_receiver != nullptr ||
