@@ -1,4 +1,4 @@
-// The contract of raft.hpp, as an owner sees it who has read only the comments.
+// Checks that raft.hpp keeps the promises in its comments.
 #include "unit/raft/any_owner.hpp"
 
 #include "support/catch.hpp"
