@@ -115,3 +115,17 @@ def test_a_very_large_write_is_replicated_only_once(start_cluster, connect):
     before = last_index(node)
     client("MSET", *(word for number in range(40_000) for word in (number, "x" * 250)))
     assert info(node)["applied_steps"] > FIRST_BUDGET_STEPS and last_index(node) == before + 1
+
+
+def test_a_very_large_write_waits_outside_the_log_for_another_slow_write(start_cluster, connect):
+    node = start_cluster(1, flags=(*APPLICATIONS, "--limits.max_steps_per_write=100000000000")).leader()
+    client, worker, loader = (connect(node) for _ in range(3))
+    client("SCRIPT", "LOAD", loop(0)[1])
+    second_run = last_index(node) + 2
+    worker.send(*loop(10**12))
+    wait_until(lambda: last_index(node) == second_run, "the script runs again")
+    loader.send("RPUSH", "list", *["x" * 250] * 40_000)
+    wait_until(lambda: script_kill(client) == "OK", "SCRIPT KILL drops the waiting write")
+    with pytest.raises(ErrorReply, match="killed"):
+        loader.result()
+    assert last_index(node) == second_run

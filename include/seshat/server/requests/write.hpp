@@ -54,6 +54,10 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     InFlightRequests& connection_requests = requests;
     const GroupId group = route.group;
 
+    if (!slow_attempt_index_ && is_too_large_to_repeat(operation)) {
+      slow_attempt_index_ = Index{};
+      operation.step_budget = StepBudget::kLarge;
+    }
     set_access(operation);
     if (!try_start()) return set_operation_to_retry(codec::encode(operation));
     if (access == Access::kRead) return try_as_read(operation);
@@ -226,12 +230,15 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
                                  access == Access::kRead ? carried_reads::kMaxRequestBytes
                                                          : carried_reads::kMaxWriteBytes);
   }
-  // Returns whether the write gets the whole limit of steps at once, because replicating it twice
+  // Returns whether the write counts as slow without a first attempt, because replicating it twice
   // would delay others more. A script never does, because it may be endless.
   [[nodiscard]] bool is_too_large_to_repeat(const Operation& operation) const {
     constexpr std::size_t kMaxRepeatedBytes = 8 << 20;
-    return !has_scripts(operation.type) && route.multi_shard_mask == 0 &&
-           TransactionQueue::command_size_bytes(operation.arguments) > kMaxRepeatedBytes;
+    return !is_set_or_delete(operation.type) && !has_scripts(operation.type) &&
+           TransactionQueue::command_size_bytes(operation.arguments) > kMaxRepeatedBytes &&
+           operation.type != OperationType::kChangeAclUsers && route.multi_shard_mask == 0 &&
+           read_executor_ == nullptr && sub_request_receiver == nullptr &&
+           requests.host.store().cluster_version() >= ClusterVersion::k1_2;
   }
   // Marks `operation`, so that the shard refuses this write if it has refused an earlier write from
   // the same connection.
@@ -250,7 +257,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     }
     if (operation.type == OperationType::kChangeAclUsers || (!has_shards && !has_budgets)) return;
     if (has_budgets && operation.step_budget == StepBudget::kFull &&
-        !is_set_or_delete(operation.type) && !is_too_large_to_repeat(operation))
+        !is_set_or_delete(operation.type))
       operation.step_budget = StepBudget::kSmall;
     operation.routing_epoch = route.routing_epoch;
     operation.may_wait_for_locks = is_retried_alone() || sub_request_receiver != nullptr ||
@@ -377,7 +384,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   const bool may_be_slow_;
   ReadExecutor* read_executor_ = nullptr;  // set while the request is expected to only read
   std::size_t script_id_ = 0;
-  std::optional<Index> slow_attempt_index_;  // set after the small budget of steps has run out
+  std::optional<Index> slow_attempt_index_;  // set for a slow write; 0: no first attempt
   std::vector<Request*> carried_reads_;      // the reads in this write's log entry
   std::string encoded_retry_operation_;      // the encoded operation, kept for a retry
 };
