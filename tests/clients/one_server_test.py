@@ -119,12 +119,14 @@ def test_the_stored_notifications_override_the_file_after_a_restart(start_cluste
     assert key_event_settings(cluster) == {"xE"}
 
 
-def test_a_setting_that_has_timed_out_is_given_up(start_cluster):
-    cluster = start_cluster(3, "--applications")
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_setting_that_has_timed_out_is_given_up(start_cluster, is_stored):
+    cluster = start_cluster(3, "--applications", f"--client.notify_keyspace_events={'KA' if is_stored else 'xE'}")
     cluster.await_newest_version()
     *others, follower = leader_first(cluster)
     client = Connection(follower.port)
-    assert client.call("CONFIG", "SET", "notify-keyspace-events", "xE") == OK
+    if is_stored:
+        assert client.call("CONFIG", "SET", "notify-keyspace-events", "xE") == OK
     for node in others:
         node.kill()
     assert b"timeout" in client.read_all([("CONFIG", "SET", "notify-keyspace-events", "")])

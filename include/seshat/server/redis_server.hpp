@@ -292,7 +292,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void apply_live_settings();
   // Lets the cluster's notify-keyspace-events override this node's. Returns whether they differed.
   bool adopt_key_event_setting() {
-    const std::optional<std::string> letters = key_event_setting_.value();
+    const std::optional<std::string> letters = key_event_setting_.take_value();
     if (!letters || *letters == live_config_.client.notify_keyspace_events) return false;
     live_config_.client.notify_keyspace_events = *letters;
     return true;
@@ -813,10 +813,11 @@ inline std::optional<std::string> RedisServer::change_settings(
               std::to_string(achievable_limit));
     }
   }
+  if (sets_key_events(names_and_values))
+    key_event_setting_.change(live_config_.client.notify_keyspace_events,
+                              new_config.client.notify_keyspace_events);
   live_config_ = std::move(new_config);
   ignored_settings_ = std::move(new_ignored_settings);
-  if (sets_key_events(names_and_values))
-    key_event_setting_.change(live_config_.client.notify_keyspace_events);
   apply_live_settings();
   logger_.set_levels(log_levels(live_config_));
   return std::nullopt;

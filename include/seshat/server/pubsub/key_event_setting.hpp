@@ -34,11 +34,15 @@ class KeyEventSetting {
  public:
   explicit KeyEventSetting(ServerControl& server) : server_(server) {}
 
-  // Returns the value that overrides the configuration file, if there is one.
-  [[nodiscard]] std::optional<std::string> value() const {
-    return finished_count_ < change_count_ ? wanted_letters_ : applied_letters_;
+  // Returns the value that this node must use, or nullopt if it can keep its own.
+  [[nodiscard]] std::optional<std::string> take_value() {
+    if (finished_count_ < change_count_) return wanted_letters_;
+    const std::optional<std::string> earlier = std::exchange(earlier_letters_, {});
+    return applied_letters_ ? applied_letters_ : earlier;
   }
-  void change(std::string_view letters) {
+  // The node returns to `current_letters` if the change is given up, and the cluster has no value.
+  void change(std::string_view current_letters, std::string_view letters) {
+    if (!earlier_letters_) earlier_letters_ = current_letters;
     ++change_count_;
     give_up_at_ms_.reset();
     wanted_letters_.clear();
@@ -130,6 +134,7 @@ class KeyEventSetting {
   std::string wanted_letters_;
   std::string proposed_letters_;
   std::optional<std::string> applied_letters_;
+  std::optional<std::string> earlier_letters_;
   // The calls of change(): all of them, those that were proposed, and those that are in effect.
   std::uint64_t change_count_ = 0;
   std::uint64_t proposed_count_ = 0;
