@@ -102,9 +102,7 @@ class PubSubRelay {
                                 std::string_view payload) {
     const PubSubMessageId id{script_publisher_id(group), entry_index.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
-    const bool follows_script =
-        predecessor.source == script_publisher_id(GroupId{predecessor.source.value & 0xff});
-    if (!follows_script && predecessor.source != self_id_ &&
+    if (!is_script_publisher(predecessor.source) && predecessor.source != self_id_ &&
         !host_.is_connected(predecessor.source))
       predecessor = {};
     if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload)) {

@@ -243,6 +243,10 @@ struct PubSubMessageId {
 [[nodiscard]] constexpr NodeId script_publisher_id(GroupId group) {
   return NodeId{group <= kFirstDataGroup ? 0 : 1ULL << 63 | group.value};
 }
+[[nodiscard]] constexpr bool is_script_publisher(NodeId id) {
+  constexpr std::uint64_t kGroupMask = 0xff;  // a cluster has fewer than 256 groups
+  return id == script_publisher_id(GroupId{id.value & kGroupMask});
+}
 
 // The keys that scripts may use (kv/key_scope.hpp). The values of `Kind` are stored on disk and
 // must never change.
