@@ -2,6 +2,7 @@
 #include <seshat/resp.hpp>
 #include <seshat/service.hpp>
 
+#include <asio.hpp>
 #include <iostream>
 
 using namespace seshat;
@@ -14,24 +15,33 @@ struct Counter : service::StateMachine {
   void load(std::string_view state) override { value = std::stol(std::string(state)); }
 } counter;
 
-service::Reply run(service::Node& node, std::span<const std::string_view> words) {
-  if (words[0] == "incr") return node.propose("incr");
-  if (words[0] == "get") return node.read([] { return std::to_string(counter.value); });
+void run(service::Node& node, std::span<const std::string_view> words, service::OnReply done) {
+  if (words[0] == "incr") return node.propose("incr", done);
+  if (words[0] == "get") return node.read([] { return std::to_string(counter.value); }, done);
   const auto id = parse_number<service::MemberId>(words.size() > 1 ? words[1] : "");
-  if (words[0] == "add" && id) return node.add_member(*id, std::string(words.back()));
-  if (words[0] == "remove" && id) return node.remove_member(*id);
-  return {"try incr, get, add ID ADDRESS, or remove ID"};
+  if (words[0] == "add" && id) return node.add_member(*id, std::string(words.back()), done);
+  if (words[0] == "remove" && id) return node.remove_member(*id, done);
+  done({"try incr, get, add ID ADDRESS, or remove ID"});
 }
 
-void serve(service::Node& node, tcp::iostream client) {
+struct Client {
+  explicit Client(tcp::socket accepted) : socket(std::move(accepted)) {}
+  tcp::socket socket;
   resp::RequestParser parser;
-  for (std::string input, line; std::getline(client, line); input.erase(0, parser.consumed())) {
-    const resp::Status status = parser.parse(input += line + '\n');
-    if (status == resp::Status::kError) return;
-    if (status != resp::Status::kComplete) continue;
-    const service::Reply reply = run(node, parser.args());
-    client << (reply ? "+" + *reply : "-" + reply.error().text) + "\r\n";
-  }
+  std::string in, out;
+};
+
+void serve(service::Node& node, std::shared_ptr<Client> client, asio::error_code error = {}) {
+  const auto next = [&node, client](asio::error_code e, size_t) { serve(node, client, e); };
+  const resp::Status status = client->parser.parse(client->in.erase(0, client->parser.consumed()));
+  if (error || status == resp::Status::kError) return;
+  if (status != resp::Status::kComplete)
+    return async_read(client->socket, asio::dynamic_buffer(client->in), asio::transfer_at_least(1),
+                      next);
+  run(node, client->parser.args(), [client, next](service::Reply reply) {
+    client->out = (reply ? "+" + *reply : "-" + reply.error().text) + "\r\n";
+    async_write(client->socket, asio::buffer(client->out), next);
+  });
 }
 
 int main(int argc, char** argv) {
@@ -42,7 +52,7 @@ int main(int argc, char** argv) {
                                  .address = argc > 6 ? argv[6] : ""};
   const auto node = service::Node::open(options, counter);
   if (!node) return std::cerr << node.error().text << '\n', 1;
-  asio::io_context io;
+  asio::thread_pool io(1);
   tcp::acceptor clients(io, tcp::endpoint(asio::ip::address_v4::loopback(), std::stoi(argv[2])));
-  for (;;) std::thread(serve, std::ref(**node), tcp::iostream(clients.accept())).detach();
+  for (;;) serve(**node, std::make_shared<Client>(clients.accept()));
 }

@@ -87,9 +87,7 @@ class Node {
   // caught up and votes. After a minute, the call fails but the copying continues: repeat the call,
   // or remove the member. That also cancels a running call.
   [[nodiscard]] Reply add_member(MemberId id, const std::string& address) {
-    if (!split_host_port(address))
-      return Failure{Failure::Kind::kRefused, invalid_address(address), status().leader};
-    return await<Reply>([&](const OnReply& done) { driver_->change_member(id, address, done); });
+    return await<Reply>([&](const OnReply& done) { begin_adding(id, address, done); });
   }
   // Removes a member, which may be dead or the leader. Returns "" when it is no member, even if it
   // never was; then stop its process. Fails with kRefused if the others would have no running majority.
@@ -115,6 +113,12 @@ class Node {
     if (is_closing_) return;
     post([this, query = std::move(query), done = std::move(done)] { driver_->read(query, done); });
   }
+  void add_member(MemberId id, const std::string& address, const OnReply& done) {
+    if (!is_closing_) post([this, id, address, done] { begin_adding(id, address, done); });
+  }
+  void remove_member(MemberId id, const OnReply& done) {
+    if (!is_closing_) post([this, id, done] { driver_->change_member(id, "", done); });
+  }
 
  private:
   Node() = default;
@@ -125,6 +129,10 @@ class Node {
   [[nodiscard]] Result<Stored> open_storage(const Options& options);
   [[nodiscard]] Result<void> start(const Options& options, StateMachine& machine, Parts parts);
   void tick();
+  void begin_adding(MemberId id, const std::string& address, const OnReply& done) {
+    if (split_host_port(address)) return driver_->change_member(id, address, done);
+    done(Failure{Failure::Kind::kRefused, invalid_address(address), driver_->status().leader});
+  }
 
   // Calls Driver::work() once for all events that are ready, so that they form a batch.
   void schedule_work() {

@@ -61,6 +61,7 @@ class FileLog final : public Storage {
  private:
   static constexpr std::string_view kFormat = "seshat log 1";
   static constexpr std::size_t kHeaderBytes = kRecordHeaderBytes + kFormat.size() + 8;
+  static constexpr std::size_t kGrowthBytes = 64 << 10;
 
   // An open file or folder. After a result of false, errno has the reason.
   class File {
@@ -98,6 +99,8 @@ class FileLog final : public Storage {
     [[nodiscard]] bool sync() const {
 #ifdef F_FULLFSYNC  // on macOS, fsync() leaves the data in the disk's cache
       return ::fcntl(descriptor_, F_FULLFSYNC) == 0;
+#elif defined(__linux__)
+      return ::fdatasync(descriptor_) == 0;
 #else
       return ::fsync(descriptor_) == 0;
 #endif
@@ -127,7 +130,11 @@ class FileLog final : public Storage {
   [[nodiscard]] bool write_record(std::string_view body) {
     std::string record;
     last_checksum_ = append_record(record, body, last_checksum_);
-    return file_.write(std::exchange(size_bytes_, size_bytes_ + record.size()), record);
+    const std::size_t offset = std::exchange(size_bytes_, size_bytes_ + record.size());
+    // A sync is faster if the file keeps its size, so it grows in steps. Padding reads as a torn end.
+    if (offset / kGrowthBytes != size_bytes_ / kGrowthBytes)
+      record.append(kGrowthBytes - size_bytes_ % kGrowthBytes, '\xff');
+    return file_.write(offset, record);
   }
   [[nodiscard]] Error failed_to(const char* verb) const {
     const std::string reason = std::generic_category().message(errno);
