@@ -36,6 +36,19 @@ struct Files {
   std::string before, after;
 };
 
+TEST_CASE("a service's log reads the records in its padding", "[service]") {
+  const Files files;
+  FileLog log(files.folder);
+  raft::Write large = write_of(2, 3);
+  large.entries[0] = {
+      {2}, {3}, raft::EntryType::kNormal, std::make_shared<std::string>(70'000, 'x')};
+  REQUIRE((log.open() && log.append({large})));
+  const std::size_t size_bytes = files.read().size();
+  REQUIRE(log.append({write_of(2, 4)}));
+  CHECK(files.read().size() == size_bytes);
+  CHECK(FileLog::parse(files.read())->stored.entries.size() == 4);
+}
+
 TEST_CASE("a service's log cuts off a record that was torn before its sync", "[service]") {
   const Files files;
   const std::string record = files.after.substr(files.before.size());
