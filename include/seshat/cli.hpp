@@ -95,8 +95,13 @@ class ArgumentParser {
   [[nodiscard]] Result<Options> parse() {
     while (!remaining_arguments_.empty() && first_error_.empty()) {
       const std::string& argument = take_argument();
-      argument.starts_with("-") && argument != "-" ? read_flag(argument)
-                                                   : read_positional_argument(argument);
+      if (argument == "--") {  // the rest may begin with a dash
+        while (!remaining_arguments_.empty()) read_positional_argument(take_argument());
+      } else if (argument.starts_with("-") && argument != "-") {
+        read_flag(argument);
+      } else {
+        read_positional_argument(argument);
+      }
     }
     if (first_error_.empty() && options_.shows_help) return options_;
     validate_options();

@@ -209,6 +209,10 @@ class Logger {
 // Control characters, including U+0080 to U+009F, become \u00XX.
 void append_json_string(std::string& out, std::string_view text);
 
+// Returns `text` with the same escapes, so that a terminal can show it. `kept` characters stay as they are.
+[[nodiscard]] std::string escape_control_characters(std::string_view text,
+                                                    std::string_view kept = "");
+
 // Appends `time` in UTC, such as 2026-11-21T17:04:26.123Z.
 void append_timestamp(std::string& out, std::chrono::system_clock::time_point time);
 
@@ -414,6 +418,18 @@ inline void Logger::write_line(LogLevel level, LogComponent component, std::stri
   log_detail::append_fields(line, fields, format_);
   line += is_json ? "}\n" : "\n";
   sink_(line);
+}
+
+inline std::string escape_control_characters(std::string_view text, std::string_view kept) {
+  std::string out;
+  while (!text.empty()) {
+    const std::string_view part = text.substr(0, text.find_first_of(kept));
+    log_detail::append_escaped(out, part, log_detail::QuoteEscaping::kUnescaped);
+    const std::string_view separator = text.substr(part.size(), 1);
+    out += separator;
+    text.remove_prefix(part.size() + separator.size());
+  }
+  return out;
 }
 
 inline void append_json_string(std::string& out, std::string_view text) {

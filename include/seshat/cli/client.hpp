@@ -655,7 +655,7 @@ inline int report_failure(const Options& options, const CommandOutcome& outcome,
                              {"error", outcome.error_message}})
         << std::flush;
   }
-  err << "seshat: " << outcome.error_message << "\n";
+  err << "seshat: " << escape_control_characters(outcome.error_message, "\n") << "\n";
   return outcome.exit_code;
 }
 

@@ -277,7 +277,8 @@ class Doctor {
             is_node_running_ ? send_request(config_.node.client_addr, {"SESHAT.SQL", "STATUS"})
                              : Error{}) {
       for (const resp::Value& node : sql_status->elements) {
-        const std::string problem = detail::field_as_text(node, "problem");
+        const std::string problem =
+            escape_control_characters(detail::field_as_text(node, "problem"));
         if (problem.find("sql.archive_dir") != problem.npos)
           return add_findings({{Severity::kProblem,
                                 "node " + detail::field_as_text(node, "node") + ": " + problem}});

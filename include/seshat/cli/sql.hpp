@@ -37,7 +37,7 @@ namespace seshat::cli {
     table.add_row({field_as_text(node, "node"), field_as_text(node, "state"),
                    field_as_text(node, "version"), field_as_text(node, "timeline"),
                    field_as_text(node, "wal"), lag_bytes ? format_byte_size(*lag_bytes) : ""});
-    const std::string problem = field_as_text(node, "problem");
+    const std::string problem = escape_control_characters(field_as_text(node, "problem"));
     if (!problem.empty())
       problem_lines += "node " + field_as_text(node, "node") + ": " + problem + "\n";
   }
@@ -102,7 +102,11 @@ namespace seshat::cli {
   std::unique_ptr<Client> client;
   const detail::CommandOutcome outcome = detail::call_with_retries(options, words, client, err);
   if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
-  const std::string& text = outcome.reply.text;
+  const std::string text =
+      options.prints_json
+          ? outcome.reply.text
+          : escape_control_characters(outcome.reply.text,
+                                      options.positional_argument == "log" ? "\n" : "");
   if (options.positional_argument == "status") {
     out << (options.prints_json ? format_json_line({{"sql", &outcome.reply}})
                                 : format_sql_status_table(outcome.reply));

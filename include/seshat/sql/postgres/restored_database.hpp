@@ -18,6 +18,7 @@
 #include <string>
 
 #include "seshat/base/calendar.hpp"
+#include "seshat/base/log.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/sql/postgres/archived_wal.hpp"
 #include "seshat/sql/postgres/backup_unpacker.hpp"
@@ -277,10 +278,12 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
   const std::string database_list = home_.read_file_or_empty("databases");
   for (const std::string_view line : split(database_list, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
+    const std::string shown_name = escape_control_characters(name);
     if (line[0] == '1' && (force || target_commit_.committed_at_us == 0)) continue;
     if (line[0] == '1')
       return Error{
-          "at " + format_iso_time_us(target_commit_.committed_at_us) + ", DROP DATABASE " + name +
+          "at " + format_iso_time_us(target_commit_.committed_at_us) + ", DROP DATABASE " +
+          shown_name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
     const Result<void> open_result =
@@ -289,9 +292,9 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
         });
     if (open_result) continue;
     error_detail.insert(
-        0, "the database " + name + " can't be opened: " + open_result.error().text + " ");
+        0, "the database " + shown_name + " can't be opened: " + open_result.error().text + " ");
     if (!force) return Error{error_detail + " (seshat restore --force accepts that)"};
-    unusable_databases_.push_back(name);
+    unusable_databases_.push_back(shown_name);
   }
   return {};
 }
