@@ -3,6 +3,7 @@
 import re
 import shutil
 import signal
+import subprocess
 
 import pytest
 from backups import done, refused, seshat
@@ -169,3 +170,36 @@ def test_hung_archive(start_cluster):
         require(lambda: "sql.archive_dir hangs" in node.own("problem"), "the node reports it")
         assert re.search(r"^seshat_sql_archive_lag_seconds \d\d$", node.page("/metrics"), re.M)
     require(lambda: not node.own("problem"), "the archive works")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 3])
+def test_archive_after_all_directories_were_set_back(start_cluster, size):
+    """an ordinary restart raises no alarm, but this does; the archive works again after the step that the alarm names"""
+    cluster = start_cluster(size, starts=False)
+    archive, backup = with_archive(cluster), cluster.directory / "backup"
+
+    def restart_all(command):
+        for node in cluster.nodes:
+            node.stop(signal.SIGTERM)
+        for node in cluster.nodes:
+            subprocess.run(command, shell=True, cwd=node.disk, check=True)
+        for node in cluster.nodes:
+            node.start()
+        return cluster.await_healthy()
+
+    node = restart_all("cp -a data copy")
+    node.sql(*["INSERT INTO t VALUES (2)"] * 100)
+    await_archive(node, archive)
+    done(seshat("archive", archive))
+    node = restart_all("rm -r data; mv copy data")
+    require(lambda: "set back" in node.own("problem"), "the node says why it archives nothing")
+    node.sql(*["UPDATE t SET a = a"] * 300)
+    require(lambda: "seshat_sql_archive_fails 1" in node.page("/metrics"), "the alarm stays")
+    contains(seshat("archive", archive).stdout, "set back")
+    next(archive.iterdir()).rename(cluster.directory / "abandoned")
+    require(lambda: not any(each.own("problem") for each in cluster.nodes), "the alarm ends")
+    done(node.seshat("backup", backup))
+    node.sql("INSERT INTO t VALUES (3)")
+    await_archive(node, archive)
+    same(restored(backup, archive, "latest"), [1, 3])

@@ -73,6 +73,13 @@ inline void check_wal_history(const std::string& history_dir,
     report.restorable_ranges_text += "history " + name + ": " +
                                      std::to_string(node_folders->size()) +
                                      (node_folders->size() == 1 ? " folder\n" : " folders\n");
+    const auto was_set_back = [](const std::string& folder) {
+      return ::access((folder + "/set-back").c_str(), F_OK) == 0;
+    };
+    if (std::ranges::any_of(*node_folders, was_set_back))
+      report.problems.push_back(history_dir +
+                                " takes no more WAL, because the data directories were set back: "
+                                "move it out of the archive, and then make a backup");
     if (!wal_reader->find_record_after(0))
       report.problems.push_back(history_dir + " has no readable WAL");
     detail::check_wal_history(history_dir, *wal_reader, report);

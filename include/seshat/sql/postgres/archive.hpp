@@ -4,6 +4,8 @@
 //   DIR/<history>/node-2/000000020000000100000003   WAL and timeline history files, as in pg_wal
 //   DIR/<history>/node-2/next-piece                 number of the first WalPiece not yet synced
 //   DIR/<history>/node-2/end                        timeline and position where the synced WAL ends
+//   DIR/<history>/node-2/last-piece                 number and checksum of the last synced piece
+//   DIR/<history>/node-2/set-back                   exists if the cluster has abandoned this WAL
 //
 // DIR is sql.archive_dir. Each restore or recovery begins a new <history> folder, which is named by
 // sql::RaftGroupView::database_history_id().
@@ -26,6 +28,7 @@
 #include <utility>
 
 #include "seshat/base/clock.hpp"
+#include "seshat/base/crc.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/sql/group.hpp"
@@ -56,7 +59,7 @@ class WalArchiver {
       return;
     if (lagging_since_ms_ == 0) lagging_since_ms_ = clock_.now_ms();
     const Result<void> result = write_and_sync_wal(view);
-    if (result) lagging_since_ms_ = 0;
+    if (result && next_piece_to_archive_ != 0) lagging_since_ms_ = 0;
     const std::lock_guard lock(mutex_);
     last_error_ =
         result ? "" : "the WAL can't be archived in sql.archive_dir: " + result.error().text;
@@ -73,11 +76,36 @@ class WalArchiver {
   [[nodiscard]] std::string unhealthy_reason() const {
     const std::lock_guard lock(mutex_);
     if (!last_error_.empty() || lag_secs() < 20) return last_error_;
-    return "WAL has waited for the archive for more than 20 s: sql.archive_dir hangs, or is too "
-           "slow";
+    return "WAL has waited for the archive for more than 20 s: sql.archive_dir hangs, is too slow, "
+           "or is ahead of this node";
   }
 
  private:
+  [[nodiscard]] static std::string fingerprint_of(const sql::WalPiece& piece) {
+    return std::to_string(piece.number) + " " +
+           std::to_string(crc64(piece.bytes) ^ piece.timeline_random_id);
+  }
+  // Fails if `folder`, which ends before `next_piece`, has WAL that is not the cluster's.
+  [[nodiscard]] Result<void> check_history(const Directory& folder, std::uint64_t next_piece,
+                                           const sql::RaftGroupView& view) {
+    bool was_set_back = folder.contains("set-back");
+    if (!was_set_back && next_piece != 0 && next_piece != next_piece_to_archive_) {
+      const auto pieces = group_.read_wal(next_piece - 1);
+      if (!pieces) return pieces.error();
+      const std::string stored = folder.read_file_or_empty("last-piece");  // may be old or missing
+      was_set_back = pieces->empty() ? view.is_caught_up_leader &&
+                                           next_piece > view.wal_metadata.next_piece_number
+                                     : stored.starts_with(std::to_string(next_piece - 1) + " ") &&
+                                           stored != fingerprint_of(pieces->front());
+    }
+    if (!was_set_back) return {};
+    (void)folder.open_file("set-back", O_WRONLY | O_CREAT);
+    return Error{
+        "the data directories were set back, and the archive has WAL from after that point. Move "
+        "its folder " +
+        view.database_history_id() + " out of the archive, and then make a backup"};
+  }
+
   // Writes all new WAL from the Raft log to the archive and syncs it. Opens the folder each time,
   // because its file system may have been remounted. Follows no link inside the archive.
   [[nodiscard]] Result<void> write_and_sync_wal(const sql::RaftGroupView& view) {
@@ -89,9 +117,12 @@ class WalArchiver {
     if (!folder) return folder.error();
     // A new folder has no file "next-piece", so `next_piece` is 0 there.
     std::uint64_t next_piece = parse_uint_or_zero(folder->read_file_or_empty("next-piece"));
+    if (Result<void> checked = check_history(*folder, next_piece, view); !checked) return checked;
+    if (next_piece > view.wal_metadata.next_piece_number) return {};  // this node is catching up
     const bool has_gap = (next_piece != 0 || next_piece_to_archive_ != 0) &&
                          next_piece < view.wal_metadata.first_piece_number;
     std::string end_position_text;
+    std::string fingerprint;
     WalFiles wal_files(*folder, "");
     for (next_piece = std::max(next_piece, view.wal_metadata.first_piece_number);
          next_piece < view.wal_metadata.next_piece_number;) {
@@ -102,6 +133,7 @@ class WalArchiver {
         if (Result<void> written = wal_files.write(piece); !written) return written;
       }
       next_piece += pieces->size();
+      fingerprint = fingerprint_of(pieces->back());
       end_position_text = std::to_string(pieces->back().timeline_number) + " " +
                           format_lsn(pieces->back().end_lsn());
     }
@@ -111,6 +143,8 @@ class WalArchiver {
                                              Directory::Sync::kYes);
     if (result && !end_position_text.empty())
       result = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
+    if (result && !fingerprint.empty())
+      result = folder->write_file_atomically("last-piece", fingerprint, Directory::Sync::kNo);
     if (result) next_piece_to_archive_ = next_piece;
     if (result && has_gap) {
       ++wal_gap_count_;
