@@ -402,12 +402,15 @@ inline PostgresReport PostgresSupervisor::own_report() const {
 
 inline std::string PostgresSupervisor::describe_problem() const {
   if (!compatible_postgres_build_) return compatible_postgres_build_.error().text;
-  if (is_serving_as_primary_ && is_read_only_) {
-    return "transactions are read-only, because this node or a majority has less than "
-           "limits.min_free_disk_mb of free disk space";
-  }
+  std::string problem;
+  if (is_serving_as_primary_ && is_read_only_)
+    problem =
+        "transactions are read-only, because this node or a majority has less than "
+        "limits.min_free_disk_mb of free disk space";
   if (are_commits_blocked())
-    return "commits wait until a majority of the nodes has a copy of the database";
+    problem.append(problem.empty() ? "" : "; ") +=
+        "commits wait until a majority of the nodes has a copy of the database";
+  if (!problem.empty()) return problem;
   if (group_view_.is_caught_up_leader && term_as_clone_source_ == group_view_.term &&
       last_error_.empty()) {
     return "its server becomes the primary when a majority of the nodes has a copy of the database";
