@@ -348,6 +348,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     environment_.local_member.route_admin_request(request, std::move(send_reply));
   }
   [[nodiscard]] bool has_sql() const override {
+    if (environment_.local_member.is_sql_turned_off()) return false;
     const auto& membership_record = environment_.local_member.membership().record();
     return environment_.config.sql.enabled ||
            (membership_record && (membership_record->sql_bootstrap_node_incarnation != 0 ||

@@ -196,6 +196,7 @@ class ClusterMember final : public Group,
   [[nodiscard]] const RoutingTable& routing() const { return routing_; }
   [[nodiscard]] Placement& placement() { return placement_; }
   [[nodiscard]] const Placement& placement() const { return placement_; }
+  [[nodiscard]] bool is_sql_turned_off() const { return metadata_writer_->is_sql_turned_off(); }
 
  private:
   friend class Handshakes;

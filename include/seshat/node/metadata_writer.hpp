@@ -69,6 +69,24 @@ class ClusterMetadataWriter {
       sql_replica_->bootstrap_as_sole_voter();
   }
 
+  // Returns whether a majority of the members runs without sql.enabled, and none is known to have it.
+  [[nodiscard]] bool is_sql_turned_off() const {
+    const auto& map = environment_.placement.shard_map();
+    if (environment_.config.sql.enabled || !map) return false;
+    const auto sql_group =
+        std::ranges::find(map->non_shard_groups, GroupKind::kSql, &GroupInfo::kind);
+    std::size_t count = 1;
+    for (const auto& [member, address] : membership_.member_addrs()) {
+      const std::optional<NodeStatus> status = environment_.other_nodes.recent_status_of(member);
+      if (member == membership_.self().node_id || !status) continue;
+      if (sql_group != map->non_shard_groups.end() &&
+          std::ranges::count(status->groups, sql_group->id, &GroupStatus::group) != 0)
+        return false;
+      ++count;
+    }
+    return 2 * count > membership_.member_addrs().size();
+  }
+
  private:
   void propose_shard_map_if_changed() {
     Placement::OperatorOverrides overrides = environment_.change_coordinator.placement_overrides();

@@ -490,7 +490,9 @@ inline Result<void> RedisServer::open_sql() {
   if (group == nullptr) {
     std::error_code ignored_error;
     if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored_error)) {
-      logger_.warn("the data directory has an SQL database, but sql.enabled is not set");
+      logger_.warn(
+          "the data directory has an SQL database, but sql.enabled is not set; if no node has that "
+          "setting, backups leave the database out");
     }
     return {};
   }
