@@ -5,7 +5,8 @@
 //
 //   /live      Does this process work? 503 means that the event loop hangs: restart the process.
 //   /health    Does this node reach a majority?
-//   /ready     Can this node serve clients now?
+//   /keys      Can this node serve Redis clients now?
+//   /ready     The same, and may a rolling restart continue with the next node?
 //   /sql       Can this node serve SQL clients now?
 //   /metrics   for Prometheus (admin/metrics.hpp)
 //   /          a web page with a live view of the cluster
@@ -150,18 +151,23 @@ inline PageResponse render_health(const PageContext& context) {
                         : unavailable_response(reason);
 }
 
-// Answers /ready: reports whether this node can serve clients now.
-inline PageResponse render_readiness(const PageContext& context) {
+// Answers /keys: 200 if this node can serve Redis clients.
+inline PageResponse render_key_readiness(const PageContext& context) {
   if (context.metrics == nullptr) return no_metrics_response(context);
   const NodeMetrics& node = context.metrics->node;
   if (context.metrics->is_stopping) return unavailable_response("this node is stopping");
   if (!node.not_serving_reason.empty()) return unavailable_response(node.not_serving_reason);
-  const auto& sql = context.metrics->sql;
-  if (sql && !sql->restart_blocked_reason.empty())
-    return unavailable_response(sql->restart_blocked_reason);
   const std::string lag_text = std::to_string(node.unapplied_entry_count) + " entries behind";
   if (node.apply_lag_ms < kReadinessLagLimitMs) return {200, "ready, " + lag_text + "\n"};
   return unavailable_response("this node is catching up: " + lag_text);
+}
+
+// Answers /ready: like /keys, but also waits for this node's copy of the SQL database.
+inline PageResponse render_readiness(const PageContext& context) {
+  PageResponse response = render_key_readiness(context);
+  if (response.status != 200 || !context.metrics->sql) return response;
+  const std::string& reason = context.metrics->sql->restart_blocked_reason;
+  return reason.empty() ? response : unavailable_response(reason);
 }
 
 // Answers /sql: 200 if this node can serve SQL clients. The response omits the details of a
@@ -201,6 +207,8 @@ inline constexpr std::array kPages = {
          pages::kTextContentType, &pages::render_health},
     Page{"/ready", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
          pages::kTextContentType, &pages::render_readiness},
+    Page{"/keys", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
+         pages::kTextContentType, &pages::render_key_readiness},
     Page{"/sql", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
          pages::kTextContentType, &pages::render_sql_readiness},
     Page{"/metrics", Page::AccessLevel::kAuthenticated, Page::RequiredInput::kMetrics,
