@@ -44,8 +44,8 @@ class SqlServer {
   virtual void run_admin_command(std::vector<std::string> args,
                                  std::function<void(std::string)> done) = 0;
   [[nodiscard]] virtual sql::Metrics metrics() const = 0;
-  // Prepares for shutdown. If this node runs the PostgreSQL primary, transfers that role to another
-  // node. Call it repeatedly until it returns true. That takes at most 25 seconds.
+  // Prepares for shutdown. Lets open transactions finish. If this node runs the PostgreSQL primary, transfers that role to another
+  // node. Call it repeatedly until it returns true. That takes at most 35 seconds.
   [[nodiscard]] virtual bool poll_shutdown_preparation() = 0;
   // Sets the TLS context for new connections.
   virtual void set_tls_context(std::shared_ptr<const tls::Context> tls) = 0;

@@ -311,8 +311,8 @@ def test_users_and_tls(start_cluster):
     require(lambda: node.try_sql("SELECT 1") is None, "the password for keys closes the way through SQL")
     made = node.seshat("sql", "user", "ann", SESHAT_CLIENT_REQUIREPASS="for-keys")
     ann = {"user": "ann", "dbname": "ann", "password": re.search(r"password: (\w+)", made.stdout)[1]}
-    for statement, database in (("SELECT seshat.get('k')", "ann"), ("GET k", "keys")):
-        contains(refusal(node, statement, **{**ann, "dbname": database}), "permission denied")
+    contains(refusal(node, "SELECT seshat.get('k')", **ann), 'schema "seshat" does not exist')
+    contains(refusal(node, "GET k", **{**ann, "dbname": "keys"}), "permission denied")
     node.seshat("sql", "keys", "ann", "on", SESHAT_CLIENT_REQUIREPASS="for-keys")
     same(node.sql("CREATE TABLE t (a text)", "SELECT length(repeat('x', 100000)), seshat.get('k')", **ann), [(100000, None)])
     same(node.sql("EXISTS k", **{**ann, "dbname": "keys"}), [("0",)])

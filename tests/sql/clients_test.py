@@ -12,7 +12,7 @@ import pytest
 from ports import free_port
 
 from .basics_test import contains, same
-from .cluster import HOST, postgres_dir, require
+from .cluster import HOST, WITH_ADMIN, postgres_dir, require
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 MODULES = PROGRAMS.parents[2] / "build/sql-clients"
@@ -58,10 +58,10 @@ def pg_dump(env, directory):
 def pgbouncer(env, directory):
     port, settings, users = free_port(), directory / "pgbouncer.ini", directory / "users"
     binary = shutil.which("pgbouncer", path=os.environ["PATH"] + ":/usr/sbin")
-    users.write_text(f'"{env["PGUSER"]}" "{PASSWORD}"\n')
+    users.write_text(f'"postgres" "{PASSWORD}"\n')
     settings.write_text(f"[databases]\n* = host={HOST} port={env['PGPORT']}\n[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\n"
                         f"unix_socket_dir =\nauth_type = scram-sha-256\nauth_file = {users}\npool_mode = transaction\n"
-                        "default_pool_size = 3\n")  # fmt: skip
+                        "default_pool_size = 3\nauth_user = postgres\n")  # fmt: skip
     directory.chmod(0o755)
     pooled = {**env, "PGPORT": str(port)}
     with contextlib.ExitStack() as stack:
@@ -91,6 +91,23 @@ def test_recipes(start_cluster):
     contains(output_of("node", "-e", worker, env=env), "mail 7")
 
 
+def test_schema_tools(start_cluster):
+    """drizzle-kit and MikroORM change a database's schema, before and after it uses keys"""
+    node, tools = start_cluster(1).primary(), MODULES.with_name("schema-tools")
+    if not (tools / "node_modules/drizzle-kit").is_dir():
+        output_of("npm", "install", "--prefix", tools, "--no-audit", "--no-fund", "--legacy-peer-deps", f"pg@{NPM['pg']}",
+                  "drizzle-kit@1.0.0-rc.6", "drizzle-orm@1.0.0-rc.6", "@mikro-orm/core@6.6.17", "@mikro-orm/postgresql@6.6.17")  # fmt: skip
+    (tools / "schema.ts").write_text('import {pgTable, integer} from "drizzle-orm/pg-core"; export const t = pgTable("t", {id: integer()});')
+    env = {**os.environ, "PGHOST": HOST, "PGPORT": str(node.sql_port), "PGUSER": "app", "PGDATABASE": "app", "NODE_PATH": str(tools / "node_modules")}
+    for flags in [], ["--schemaFilters=public"]:
+        output_of(tools / "node_modules/.bin/drizzle-kit", "push", "--dialect=postgresql", f"--schema={tools}/schema.ts",
+                  f"--url=postgresql://app@{HOST}:{node.sql_port}/app", *flags, env=env)  # fmt: skip
+        node.sql("TABLE t")
+        output_of("node", PROGRAMS / "schema.js", env=env)
+        node.sql("SELECT seshat.at_commit('INCR', 'runs')")
+    same(node.redis("GET", "runs"), b"2")
+
+
 CLIENTS = {
     "psql": psql,
     **{name: program(sys.executable, "-B", PROGRAMS / "shop.py", name) for name in ("psycopg2", "psycopg", "sqlalchemy", "django")},
@@ -112,7 +129,7 @@ def packages():
 
 @pytest.mark.parametrize("name", CLIENTS)
 def test_a_client_works_through_every_node(start_cluster, name):
-    cluster = start_cluster(3)
+    cluster = start_cluster(3, WITH_ADMIN)
     cluster.await_healthy()
     for node in cluster.nodes:
         user = f"{name.replace('-', '_').removeprefix('pg_')}{node.id}"

@@ -26,6 +26,9 @@ from waiting import eventually
 if "SESHAT_PG_BIN" in os.environ:  # the programs of another PostgreSQL
     os.environ["PATH"] = os.environ["SESHAT_PG_BIN"] + os.pathsep + os.environ["PATH"]
 
+ADMIN = {"user": "postgres", "dbname": "postgres", "password": "for-tests"}
+WITH_ADMIN = {"sql.admin_password": ADMIN["password"]}
+
 
 @functools.cache
 def postgres_dir():
@@ -141,6 +144,11 @@ class Node(nodes.Node):
             for statement in statements:
                 cursor.execute(statement)
             return cursor.fetchall() if cursor.description is not None else None
+
+    def run_tool(self, program, *arguments, user="postgres"):
+        """Runs a program of PostgreSQL against this node."""
+        variables = {"PGHOST": HOST, "PGPORT": str(self.sql_port), "PGUSER": user, "PGPASSWORD": ADMIN["password"]}
+        return subprocess.run([postgres_dir() / program, *arguments], env=variables, capture_output=True, text=True, check=False, timeout=120)
 
     def try_sql(self, *statements, **parameters):
         """The same, but None after an error."""

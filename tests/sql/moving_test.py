@@ -12,16 +12,17 @@ from ports import free_port
 from programs import from_conda
 
 from .basics_test import same
-from .cluster import HOST, SESHAT, postgres_dir
+from .cluster import HOST, SESHAT, WITH_ADMIN, postgres_dir
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs/moving-postgresql.md").read_text()
-*MOVE_IN, ADD_OPERATOR, COPY_KEYS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.M | re.S)
+*MOVE_IN, COPY_KEYS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.M | re.S)
 PASSWORD = "for-tests"
 SHOP = f"""
 CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'; CREATE ROLE staff; CREATE ROLE web LOGIN PASSWORD '{PASSWORD}' IN ROLE staff;
 CREATE DATABASE shop OWNER shop;
 \\connect shop
 CREATE EXTENSION pg_stat_statements; CREATE EXTENSION pgcrypto;
+SET ROLE shop;
 CREATE TABLE t (id serial PRIMARY KEY, who name, secret bytea DEFAULT gen_random_bytes(3));
 INSERT INTO t (who) VALUES ('web'), ('other'); CREATE MATERIALIZED VIEW m AS TABLE t; SELECT lo_from_bytea(0, 'x');
 ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON t TO staff USING (who = current_user); GRANT SELECT ON t TO staff;
@@ -49,7 +50,7 @@ def old_server(folder):
 
 
 def follow(script, old, node, programs):
-    sides = f"export OLD='{old}' NEW='host={HOST} port={node.sql_port}' SESHAT_ADDR={HOST}:{node.port}"
+    sides = f"export OLD='{old}' NEW='host={HOST} port={node.sql_port} user=postgres' SESHAT_ADDR={HOST}:{node.port}"
     script = f'seshat() {{ {SESHAT} "$@"; }}\n' + re.sub("^export .*", sides, script, flags=re.M)
     run("bash", "-exo", "pipefail", "-c", script, cwd=node.disk, env={"PATH": f"{programs}:{os.environ['PATH']}", "PGPASSWORD": PASSWORD})
     same(node.sql("SELECT who, length(secret) FROM t", user="web", dbname="shop", password=PASSWORD), [("web", 3)])
@@ -58,15 +59,15 @@ def follow(script, old, node, programs):
 
 @pytest.mark.waits
 def test_moving_in(start_cluster, old_server):
-    follow("".join(MOVE_IN), old_server, start_cluster(1).primary(), postgres_dir())
+    follow("".join(MOVE_IN), old_server, start_cluster(1, WITH_ADMIN).primary(), postgres_dir())
 
 
 @pytest.mark.long
 def test_new_major_version(start_cluster, old_server):
     programs = Path(from_conda("postgresql=17", "postgres") or pytest.skip("there is no PostgreSQL 17: install micromamba")).parent
-    old, new = start_cluster(1).primary(), start_cluster(1, {"sql.postgres_dir": str(programs)}).primary()
+    old, new = start_cluster(1, WITH_ADMIN).primary(), start_cluster(1, {**WITH_ADMIN, "sql.postgres_dir": str(programs)}).primary()
     follow("".join(MOVE_IN), old_server, old, postgres_dir())
     old.redis("SET", "key", "value")
-    script = "".join([ADD_OPERATOR, *MOVE_IN, COPY_KEYS]).replace("old-kv:6379", f"{HOST}:{old.port}")
-    follow(script, f"host={HOST} port={old.sql_port} user=ops", new, programs)
+    script = "".join([*MOVE_IN, COPY_KEYS]).replace("old-kv:6379", f"{HOST}:{old.port}")
+    follow(script, f"host={HOST} port={old.sql_port} user=postgres", new, programs)
     same((new.own("version")[:3], new.redis("GET", "key")), ("17.", b"value"))

@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 from resp import Connection, plain
 
+from .administrator_test import SCHEMAS, TABLES
 from .basics_test import contains, refusal, same
-from .cluster import SESHAT, Cluster, postgres_dir, require
+from .cluster import ADMIN, SESHAT, WITH_ADMIN, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
+from .users_test import PASSWORD, add
 
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
 RELEASES = ["1.0.0", "1.1.0"]
@@ -149,6 +151,37 @@ def test_upgrade(start_cluster):
         require(lambda: all(node.count("version has risen") for node in cluster.nodes), "the cluster's version has risen")
         writer.await_commit()
     same(check(cluster).redis("AUTH", "ann", "secret"), b"OK")
+
+
+@pytest.mark.long
+@pytest.mark.skipif("SESHAT_LAST_RELEASE" not in os.environ, reason="run it with `make upgrade-test`")
+def test_users_of_the_last_release(start_cluster):
+    """users, their extensions and their keys work after an upgrade and on the way back; unused schemas go when the version rises"""
+    cluster = start_cluster(1, starts=False)
+    node, old = cluster.nodes[0], os.environ["SESHAT_LAST_RELEASE"]
+    node.command[0] = old
+    node.start()
+    app, shop = add(cluster.primary(), "user", "app"), add(node, "user", "shop")
+    logins = [shop, add(node, "reader", "report", "shop"), {**add(node, "operator", "ops"), "dbname": "shop"}]
+    done(node.seshat("sql", "extension", "earthdistance", "shop"))
+    node.sql("CREATE TABLE places AS SELECT ll_to_earth(1, 2)", **shop)
+    node.try_sql("CREATE ROLE middle CREATEROLE", "GRANT middle TO shop", "SET ROLE middle", f"CREATE ROLE orphan LOGIN PASSWORD '{PASSWORD}'",
+                 "CREATE ROLE postgres", "RESET ROLE", "DROP ROLE middle", **shop)  # from version 16 on  # fmt: skip
+    for count, (program, *flags) in enumerate([(SESHAT, "--cluster.auto_upgrade=false"), (old,), (SESHAT,), (SESHAT,)], 1):
+        if count == 4:
+            require(lambda: node.count("version has risen"), "the version has risen")
+            node.settings.update(WITH_ADMIN)
+            cluster.write_configs()
+        node.command = [program, "--config", node.config, *flags]
+        restart(node)
+        same([cluster.primary().sql("SELECT count(*) FROM public.places", **login) for login in logins], [[(1,)]] * 3)
+        same(node.sql("SELECT seshat.at_commit('INCR', 'starts')", "SELECT seshat.get('starts')::int", **app), [(count,)])
+    node.sql("CREATE DATABASE fresh TEMPLATE template0", **shop)
+    same([node.sql(SCHEMAS, **{**ADMIN, "dbname": name}) for name in ("shop", "fresh", "template1")], [[("public",)]] * 3)
+    same(node.sql(TABLES, **app), [])
+    refusal(node, "SELECT", **{**ADMIN, "user": "orphan"})
+    contains(refusal(node, "CREATE ROLE another", **shop), "permission denied")
+    contains(refusal(node, "DROP EXTENSION earthdistance CASCADE", **shop), "must be owner")
 
 
 if __name__ == "__main__":

@@ -46,6 +46,7 @@ def test_no_way_up(start_cluster):
     check_keys_off(node, shop)
     check_groups(node, app, shop)
     check_extensions(node, shop)
+    check_odd_names(node)
     check_lock_and_remove(node, shop)
 
 
@@ -109,6 +110,10 @@ def check_hoarders(node, app, shop):
 def check_reader(node, shop):
     node.sql("CREATE TABLE early AS SELECT 1 AS a", **shop)
     reader = add(node, "reader", "report", "shop")
+    contains(refusal(node, "SELECT seshat.get('k')", **reader), 'schema "seshat" does not exist')
+    done(node.seshat("sql", "keys", "shop", "on"))
+    node.sql("SELECT seshat.get('k')", **shop)
+    done(node.seshat("sql", "keys", "shop", "off"))
     node.sql("CREATE SCHEMA more", "CREATE TABLE more.late AS SELECT 2 AS a", **shop)
     same(node.sql("SELECT * FROM early, more.late", **reader), [(1, 2)])
     for statement in ("DELETE FROM early", "CREATE TABLE own (a int)", "TABLE pg_authid", "SELECT seshat.get('k')",
@@ -183,12 +188,26 @@ def check_groups(node, app, shop):
 def check_extensions(node, shop):
     node.superuser("CREATE EXTENSION pageinspect VERSION '1.5'", "shop")
     contains(done(node.seshat("sql", "extension", "pageinspect", "shop", "update")), "version 1.1")
-    node.sql("ALTER EXTENSION cube ADD FUNCTION trap", **shop)
+    contains(refusal(node, "DROP EXTENSION cube CASCADE", **shop), "must be owner")  # pg_restore --clean could not bring it back
+    node.superuser("ALTER EXTENSION cube ADD FUNCTION trap", "shop")  # as the owner could in 1.1
     contains(refused(node.seshat("sql", "extension", "earthdistance", "shop", "update")), "a user has added objects")
     contains(refused(node.seshat("sql", "extension", "cube", "shop", "drop")), "earthdistance depends on")
     contains(refused(node.seshat("sql", "extension", "plpgsql", "shop", "drop")), "Seshat needs it")
     done(node.seshat("sql", "extension", "pageinspect", "shop", "drop"))
     same(node.sql("SELECT FROM pg_extension WHERE extname = 'pageinspect'", **shop), [])
+
+
+def check_odd_names(node):
+    name = "-o'd\"d $$ %s\x1b[2J\n"
+    run = lambda action, *flags: seshat("sql", action, "--addr", f"{HOST}:{node.port}", *flags, "--", name)  # noqa: E731
+    said = done(run("user"))
+    odd = {"user": name, "dbname": name, "password": said.split()[-1]}
+    node.sql("CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'", **odd)
+    node.sql('CREATE DATABASE "caf\xe9" ALLOW_CONNECTIONS false IS_TEMPLATE true', **{**odd, "dbname": "latin"})
+    node.try_sql('CREATE ROLE "caf\xe9" LOGIN', **{**odd, "dbname": "latin"})  # from version 16 on
+    said += done(node.seshat("sql", "users")) + done(run("lock")) + refused(run("remove")) + done(run("remove", "--force"))
+    assert "\x1b" not in said and "u001b[2J" in said
+    same(node.superuser("SELECT FROM pg_database WHERE datname ~ '^(caf|latin|removed)'"), [])
 
 
 def check_lock_and_remove(node, shop):

@@ -305,7 +305,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "`user`, `reader` and `operator` take the password from "
          "PGPASSWORD in the environment, or\n"
          "else make one and print it. For an existing user, they change the password. As soon as\n"
-         "one user has a password, all clients need one. `seshat backup` copies the SQL database."},
+         "one user has a password, all clients need one. `seshat backup` copies the SQL database.\n"
+         "For everything else, set sql.admin_password, and connect as the superuser postgres.\n"
+         "Put -- before a name that begins with a dash."},
     {.name = "trace",
      .resp_command = "SESHAT.TRACE",
      .argument_placeholder = "COMMAND",

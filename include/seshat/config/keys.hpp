@@ -394,6 +394,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
                                         "HTTPS with client.tls_cert_file and client.tls_key_file"),
     define_setting<&Config::Sql::enabled>("sql.enabled",
                                           "run PostgreSQL, replicated by the cluster"),
+    define_secret<&Config::Sql::admin_password>(
+        "sql.admin_password", "the password of the superuser postgres; the same on all nodes"),
     define_setting<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
                                        SettingType::kListenAddress, "--sql-addr"),
     define_optional_text<&Config::Sql::replica_addr>("sql.replica_addr",

@@ -132,22 +132,24 @@ class Connection {
     Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
-    pgwire::StartupParameters parameters = {{"user", std::string(kSuperuserName)},
-                                            {"database", options.database},
-                                            {"application_name", "seshat"},
-                                            {"client_encoding", "SQL_ASCII"},
-                                            {"default_transaction_isolation", "read committed"},
-                                            {"default_transaction_read_only", "off"},
-                                            {"idle_in_transaction_session_timeout", "0"},
-                                            {"idle_session_timeout", "0"},
-                                            {"local_preload_libraries", ""},
-                                            {"lock_timeout", "0"},
-                                            {"post_auth_delay", "0"},
-                                            {"role", "none"},
-                                            {"search_path", "pg_catalog, pg_temp"},
-                                            {"standard_conforming_strings", "on"},
-                                            {"statement_timeout", "0"},
-                                            {"synchronous_commit", "on"}};
+    pgwire::StartupParameters parameters = {
+        {"user", std::string(kSuperuserName)},
+        {"database", options.database},
+        {"application_name", "seshat"},
+        {"client_encoding", "SQL_ASCII"},
+        {"default_transaction_isolation", "read committed"},
+        {"default_transaction_read_only", "off"},
+        {"idle_in_transaction_session_timeout", "0"},
+        {"idle_session_timeout", "0"},
+        {"local_preload_libraries", ""},
+        {"lock_timeout", "0"},
+        {"post_auth_delay", "0"},
+        {"role", "none"},
+        {"session_replication_role", "replica"},  // no event triggers
+        {"search_path", "pg_catalog, pg_temp"},
+        {"standard_conforming_strings", "on"},
+        {"statement_timeout", "0"},
+        {"synchronous_commit", "on"}};
     if (options.is_for_replication) parameters["replication"] = "true";
     if (options.major_version >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kHandshakeTimeout{15};
@@ -157,7 +159,8 @@ class Connection {
     if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
     if (startup_result && options.major_version != 0) {
       startup_result = connection->query(
-          "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source = 'database'");
+          "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source IN ('database', "
+          "'global')");
     }
     if (!startup_result) return startup_result.error();
     connection->socket().set_timeout(options.timeout);

@@ -159,7 +159,7 @@ class DataDirectoryBuilder {
     return Error{"it was cancelled"};
   }
 
-  // Creates a new database with initdb, and installs Seshat's schema. Uses the C collation, because
+  // Creates a new database with initdb. Uses the C collation, because
   // other collations could sort differently on another node and corrupt indexes.
   [[nodiscard]] Result<void> create_with_initdb() {
     Arguments arguments = {pgdata_option(), "--username=" + std::string(kSuperuserName),
@@ -170,24 +170,13 @@ class DataDirectoryBuilder {
     arguments.emplace_back("--lc-ctype=C.UTF-8");
 #endif
     if (Result<void> result = run_program("initdb", std::move(arguments)); !result) return result;
-    const std::string schema_sql = schema_upgrade_sql(0) + "\n";
-    Result<void> result =
-        run_single_user_sql("template1", std::string(kCreateInitialRolesSql)
-                                             .append(kCreateRolesSql)
-                                             .append(schema_sql)
-                                             .append(kCreateInitialDatabasesSql)
-                                             .append(finish_global_objects_upgrade_sql()));
-    return result ? run_single_user_sql("template0", schema_sql) : result;
-  }
-  [[nodiscard]] Result<void> run_single_user_sql(const std::string& database,
-                                                 const std::string& script) {
     if (Result<void> written =
-            home_.write_file_atomically("script", script, PostgresHome::Sync::kNo);
+            home_.write_file_atomically("script", kInitialSql, PostgresHome::Sync::kNo);
         !written)
       return written;
     Result<void> result = run_program("postgres",
                                       {"--single", "-D", home_.path_for_subprocess("next"), "-F",
-                                       "-j", "-c", "exit_on_error=on", database},
+                                       "-j", "-c", "exit_on_error=on", "postgres"},
                                       "script");
     home_.remove_all("script");
     return result;

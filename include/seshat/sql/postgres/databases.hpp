@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/databases.hpp - opens the local primary's databases and upgrades them.
+// seshat/sql/postgres/databases.hpp - opens the primary's databases, and sets up Seshat's objects.
 //
 // Upgrades commit without waiting for the Raft log. If a failover loses an upgrade, the next
 // primary repeats it.
@@ -12,6 +12,7 @@
 #include <cstdint>
 #include <memory>
 #include <string>
+#include <thread>
 
 #include "seshat/base/result.hpp"
 #include "seshat/sql/postgres/connection.hpp"
@@ -32,67 +33,112 @@ namespace seshat::postgres {
   return control_connection;
 }
 
-// Connects to the database `database_oid` and upgrades its schema if needed. Returns null if the
-// database was dropped. If the database forbids connections, this function allows them just long
-// enough to connect. Without a connection, the Redis commands that seshat.at_commit() has queued
-// there would never run.
-[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_and_upgrade_database(
-    const PostgresHome& home, Connection& control_connection, std::uint64_t database_oid,
-    std::uint32_t major_version) {
-  const auto database_rows = control_connection.query(
-      "SELECT datname, datallowconn FROM pg_database WHERE datconnlimit <> -2 AND oid = " +
-      std::to_string(database_oid));
-  if (!database_rows) return database_rows.error();
-  if (database_rows->empty()) return std::unique_ptr<Connection>();
-  const std::string& name = database_rows->front().at(0);
-  const auto make_open_error = [&](const Error& error) {
-    return Error{"the database " + name + " can't be opened: " + error.text};
+// Connects to the database `oid`, whatever `options` names. Returns null if it was dropped. If the
+// database forbids connections, this function allows them just long enough to connect.
+[[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database_by_oid(
+    const PostgresHome& home, Connection& control_connection, std::uint64_t oid,
+    Connection::Options options) {
+  const std::string from_clause =
+      " FROM pg_database WHERE datconnlimit <> -2 AND oid = " + std::to_string(oid);
+  const auto rows = control_connection.query("SELECT datname, datallowconn" + from_clause);
+  if (!rows) return rows.error();
+  if (rows->empty()) return std::unique_ptr<Connection>();
+  options.database = rows->front().at(0);
+  // The name stays inside the server, because a query can't contain one that is not UTF-8.
+  const auto allow_connections = [&](const std::string& value) {
+    if (rows->front().at(1) == "t") return Result<void>();
+    return control_connection.execute(
+        "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I ALLOW_CONNECTIONS " + value + "', datname)" +
+        from_clause + "; END $$");
   };
-  const auto set_allow_connections = [&](const char* value) {
-    return database_rows->front().at(1) == "t"
-               ? Result<void>()
-               : control_connection.execute("ALTER DATABASE " + quote_sql(name, '"') +
-                                            " ALLOW_CONNECTIONS " + value);
-  };
-  if (Result<void> allowed = set_allow_connections("true"); !allowed)
-    return make_open_error(allowed.error());
-  auto connection = Connection::open(
-      home, {UnixSocketPort::kLocalServer, name, false, std::chrono::seconds(15), major_version});
-  if (Result<void> disallowed = set_allow_connections("false"); !disallowed)
-    return make_open_error(disallowed.error());
-  if (!connection) return make_open_error(connection.error());
-  const auto row =
-      (*connection)->query_row(std::string(kSchemaVersionQuery) + ", seshat.origin()", 2);
-  if (!row) return make_open_error(row.error());
-  if (parse_uint_or_zero((*row)[1]) != database_oid) return make_open_error({"it was renamed"});
-  const std::uint64_t schema_version = parse_uint_or_zero((*row)[0]);
-  if (schema_version > kSchemaVersion)
-    return make_open_error({"a newer version of seshat has upgraded it: use that version"});
-  const Result<void> upgrade_result =
-      (*connection)
-          ->execute("SET LOCAL synchronous_commit = local; " +
-                    (schema_version < kSchemaVersion ? schema_upgrade_sql(schema_version)
-                                                     : std::string(kAdjustPrivilegesSql)));
-  if (!upgrade_result) return make_open_error(upgrade_result.error());
-  (*connection)->socket().set_timeout({});
-  return connection;
+  Result<void> result = allow_connections("true");
+  auto connection = result ? Connection::open(home, options) : result.error();
+  if (result) result = allow_connections("false");
+  if (result && !connection) result = connection.error();
+  if (result &&
+      !(*connection)->query_row("SELECT oid" + from_clause + " AND datname = current_database()"))
+    result = Error{"it was renamed"};
+  if (result) return connection;
+  return Error{"the database " + options.database + " can't be opened: " + result.error().text};
 }
 
-// Upgrades the roles and template0, if they are from an older version.
+// Returns whether the database has Seshat's schema. A user's schema of that name does not count.
+[[nodiscard]] inline Result<bool> has_schema(Connection& connection) {
+  const auto rows = connection.query(
+      "SELECT obj_description(oid, 'pg_namespace') FROM pg_namespace WHERE nspname = 'seshat' AND "
+      "nspowner = 10");
+  if (!rows) return rows.error();
+  if (rows->empty() || parse_uint_or_zero(rows->front().at(0)) <= kSchemaVersion)
+    return !rows->empty();
+  return Error{"a newer version of seshat has upgraded the schema: use that version"};
+}
+
+// Adjusts the database to this release. Call it before clients enter. With `needs_schema`, the
+// database gets Seshat's schema; otherwise it loses one that it does not use.
+[[nodiscard]] inline Result<void> upgrade_database(Connection& connection, bool needs_schema) {
+  const Result<bool> has_it = has_schema(connection);
+  const auto languages = has_it
+                             ? connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'")
+                             : has_it.error();
+  if (!languages) return languages.error();
+  if (languages->empty()) return {};  // the administrator has dropped it, and the schema with it
+  std::string script = "SET LOCAL synchronous_commit = local; " + std::string(kAdjustPrivilegesSql);
+  if (!*has_it && needs_schema) script += kCreateSchemaSql;
+  if (*has_it || needs_schema) script += kHideTablesSql;
+  if (*has_it && !needs_schema) script += kDropUnusedSchemaSql;
+  return connection.execute(script);
+}
+
+// Upgrades the roles and template0. Their version is stored with COMMENT ON ROLE: 3 is that of
+// release 1.1, and 4 has no schema in template0.
 [[nodiscard]] inline Result<void> upgrade_roles_and_template0(const PostgresHome& home,
                                                               Connection& control_connection,
-                                                              std::uint32_t major_version) {
-  const auto row =
-      control_connection.query_row(std::string(kGlobalObjectsVersionQuery) +
-                                       ", oid FROM pg_database WHERE datname = 'template0'",
-                                   2);
+                                                              bool needs_schema) {
+  const auto row = control_connection.query_row(
+      "SELECT shobj_description('seshat_keys'::regrole, 'pg_authid'), (SELECT oid FROM pg_database "
+      "WHERE datname = 'template0')",
+      2);
   if (!row) return row.error();
-  if (parse_uint_or_zero((*row)[0]) >= kGlobalObjectsVersion) return {};
-  if (Result<void> result = control_connection.execute(kCreateRolesSql); !result) return result;
-  const auto connection = open_and_upgrade_database(home, control_connection,
-                                                    parse_uint_or_zero((*row)[1]), major_version);
-  return connection ? control_connection.execute(finish_global_objects_upgrade_sql())
-                    : connection.error();
+  const std::uint64_t version = parse_uint_or_zero((*row)[0]);
+  const std::uint64_t wanted_version = needs_schema ? 3 : 4;
+  if (version == wanted_version || version > 4) return {};
+  Result<void> result = control_connection.execute(version < 3 ? kCreateRolesSql : "");
+  const auto connection =
+      result ? open_database_by_oid(home, control_connection, parse_uint_or_zero((*row)[1]), {})
+             : result.error();
+  if (!connection || !*connection) return connection ? result : connection.error();
+  if (result = upgrade_database(**connection, needs_schema); !result) return result;
+  return control_connection.execute(
+      "ALTER DATABASE template0 ALLOW_CONNECTIONS false; COMMENT ON ROLE seshat_keys IS '" +
+      std::to_string(wanted_version) + "'");
+}
+
+// Creates Seshat's schema in the database `oid` if it is missing, and waits until this node's server has it.
+[[nodiscard]] inline Result<void> ensure_schema(const PostgresHome& home, std::uint64_t oid,
+                                                std::uint32_t major_version) {
+  const auto connect = [&](UnixSocketPort port) {
+    const Connection::Options options{port, "postgres", false, std::chrono::seconds(15),
+                                      major_version};
+    auto connection = Connection::open(home, options);
+    if (connection) connection = open_database_by_oid(home, **connection, oid, options);
+    if (connection && !*connection) connection = Error{"the database was dropped"};
+    return connection;
+  };
+  const auto local = connect(UnixSocketPort::kLocalServer);
+  Result<bool> exists = local ? has_schema(**local) : local.error();
+  if (exists && !*exists) {
+    const auto primary = connect(UnixSocketPort::kPrimary);
+    if (!primary) return primary.error();
+    // nextval() marks the schema as used. The script fails if another session is faster.
+    Result<void> created =
+        (*primary)->execute(std::string(kCreateSchemaSql).append(kHideTablesSql) +
+                            "SELECT nextval('seshat.outbox_ids')");
+    if (exists = has_schema(**primary); exists && !*exists) return created;
+    for (int i = 0; i < 150 && (exists = has_schema(**local)) && !*exists; ++i)
+      std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  }
+  if (!exists) return exists.error();
+  return *exists ? Result<void>() : Error{"this replica is too far behind"};
 }
 
 }  // namespace seshat::postgres

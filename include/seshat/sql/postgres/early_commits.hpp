@@ -37,6 +37,9 @@ class EarlyCommitCounter {
     if (line.reports_early_commit()) ++early_commit_count_;
   }
 
+  // Counts a warning that a session has received. A superuser's session can hide it from the log.
+  void count_early_commit() { ++early_commit_count_; }
+
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns
   // nullopt if PostgreSQL has exited, because some early commits may then be missing from its log.
   [[nodiscard]] std::optional<std::uint64_t> drain_log_and_count() {

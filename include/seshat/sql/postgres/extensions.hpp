@@ -1,14 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/extensions.hpp - manages extensions that need the superuser.
+// seshat/sql/postgres/extensions.hpp - `seshat sql extension`, for clusters without an administrator.
 //
 // An extension's script runs as the superuser, and looks up names in the extension's schema. A user
 // who could create objects in that schema could hijack the script. So extensions are installed in
 // the schema `extensions`, which users can't write to. Afterwards, relocatable extensions move to
 // `public`, where dumps expect them.
-//
-// The database's owner becomes the owner of the extension, but not of the objects in it. That lets
-// the owner restore a dump with COMMENT ON EXTENSION. It also lets the owner add objects to the
-// extension, so Seshat checks for such objects before it runs a script.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_EXTENSIONS_HPP
@@ -29,7 +25,6 @@ inline constexpr std::string_view kInstallExtensionSql = R"sql(DO $$
 DECLARE each record; place name; moves text := '';
   wanted name := current_setting('seshat.extension');
   updates boolean := current_setting('seshat.updates');
-  owners oid[] := ARRAY['pg_database_owner'::regrole, 10];
 BEGIN
   IF updates <> EXISTS (SELECT FROM pg_extension WHERE extname = wanted) THEN
     IF updates THEN RAISE 'the database does not have it'; END IF;
@@ -49,10 +44,8 @@ BEGIN
   LOOP
     CONTINUE WHEN each.name = 'plpgsql';
     IF each.name = 'dblink' THEN RAISE 'dblink would let every user reach the sockets of the node'; END IF;
-    IF each.extowner <> ALL (owners) AND each.name = wanted THEN
-      RAISE 'it belongs to %: as that user, run ALTER EXTENSION % UPDATE', each.extowner::regrole, wanted;
-    ELSIF each.extowner <> ALL (owners) THEN
-      RAISE 'it needs the extension %, which belongs to a user: drop that first', each.name;
+    IF each.extowner <> 10 THEN
+      RAISE 'it needs the extension %, which belongs to a user: drop that first, or use SQL as %', each.name, each.extowner::regrole;
     END IF;
     place := CASE WHEN each.can_move THEN 'extensions' ELSE coalesce(each.nspname, each.schema, 'extensions') END;
     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = place) THEN
@@ -62,14 +55,11 @@ BEGIN
     END IF;
     EXECUTE format(CASE WHEN each.extowner IS NULL THEN 'CREATE EXTENSION %I SCHEMA %I'
                         WHEN each.can_move THEN 'ALTER EXTENSION %I SET SCHEMA %I' ELSE '' END, each.name, place);
-    UPDATE pg_extension SET extowner = owners[1] WHERE extname = each.name  -- this also locks it
-      AND extowner = ANY (owners) AND extnamespace = quote_ident(place)::regnamespace;
-    IF NOT FOUND THEN RAISE 'a user has replaced the extension %', each.name; END IF;
     IF EXISTS (SELECT FROM (SELECT pronamespace, proowner FROM pg_proc
         UNION SELECT typnamespace, typowner FROM pg_type UNION SELECT relnamespace, relowner FROM pg_class
         UNION SELECT oprnamespace, oprowner FROM pg_operator) AS objects
         WHERE pronamespace = quote_ident(place)::regnamespace AND proowner <> 10) THEN
-      RAISE 'a user has added objects to the extension %: undo that with ALTER EXTENSION', each.name;
+      RAISE 'a user has added objects to the extension % or its schema: remove them first', each.name;
     END IF;
     IF updates AND each.name = wanted THEN EXECUTE format('ALTER EXTENSION %I UPDATE', wanted); END IF;
     IF each.can_move AND coalesce(each.nspname, to_regnamespace('public')::text) IS NOT NULL THEN
@@ -89,35 +79,20 @@ EXCEPTION WHEN dependent_objects_still_exist THEN
   RAISE '%; drop that first', replace(detail, chr(10), '; ');
 END $$;)sql";
 
-// SQL that drops the schema `extensions` if the superuser owns it and no extension uses it.
-inline constexpr std::string_view kDropUnusedSchemaSql = R"sql(DO $$ BEGIN
-  IF EXISTS (SELECT FROM pg_namespace n WHERE nspname = 'extensions' AND nspowner = 10
-      AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)) THEN
-    DROP SCHEMA extensions;
-  END IF;
-END $$;)sql";
-
-// Installs the extension `name` if it is missing, or updates it if `is_update` is true. Returns the
-// extension's version.
-[[nodiscard]] inline Result<std::string> install_or_update_extension(Connection& connection,
-                                                                     const std::string& name,
-                                                                     bool is_update) {
-  std::string script = "SET seshat.extension = " + quote_sql(name) +
-                       "; SET seshat.updates = " + (is_update ? "on;" : "off;");
+// Installs the extension `name` if `action` is empty. The other actions are "update" and "drop".
+// Returns the version that the database then has.
+[[nodiscard]] inline Result<std::string> change_extension(Connection& connection,
+                                                          const std::string& name,
+                                                          const std::string& action) {
   const auto row = connection.query_row(
-      script.append(kInstallExtensionSql).append(kDropUnusedSchemaSql) +
-      "SELECT extversion FROM pg_extension WHERE extname = " + quote_sql(name));
+      "SET seshat.extension = " + quote_sql(name) +
+      "; SET seshat.updates = " + (action == "update" ? "on;" : "off;") +
+      std::string(action == "drop" ? kDropExtensionSql : kInstallExtensionSql) + R"sql(DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_namespace n WHERE nspname = 'extensions' AND nspowner = 10
+      AND NOT EXISTS (SELECT FROM pg_depend WHERE refobjid = n.oid)) THEN DROP SCHEMA extensions; END IF;
+    END $$; SELECT max(extversion) FROM pg_extension WHERE extname = current_setting('seshat.extension'))sql");
   if (row) return row->front();
-  return Error{name + (is_update ? " was not updated: " : " was not installed: ") +
-               row.error().text};
-}
-
-// Drops the extension `name`. Fails if other objects depend on it.
-[[nodiscard]] inline Result<void> drop_extension(Connection& connection, const std::string& name) {
-  std::string script = "SET seshat.extension = " + quote_sql(name) + ";";
-  const Result<void> result =
-      connection.execute(script.append(kDropExtensionSql).append(kDropUnusedSchemaSql));
-  return result ? result : Error{name + " was not dropped: " + result.error().text};
+  return Error{name + ": " + row.error().text + "; nothing was done"};
 }
 
 }  // namespace seshat::postgres

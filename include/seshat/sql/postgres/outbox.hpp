@@ -68,6 +68,7 @@ class Outbox {
     // sql::RaftGroupView::database_history_id().
     std::string database_history_id;
     std::size_t max_workers;
+    bool needs_schema_everywhere;  // the cluster's version is below 1.2 (schema.hpp)
   };
   // One call of the SQL function seshat.at_commit().
   struct AtCommitCall {
@@ -212,6 +213,9 @@ class Outbox {
   // connected. Also registers `call` with the worker, unless `call` is null.
   [[nodiscard]] Result<void> ensure_worker_connected(Lock& lock, Oid database_oid,
                                                      const AtCommitCall* call = nullptr);
+  // Returns null if the database was dropped, or has no outbox.
+  [[nodiscard]] Result<std::unique_ptr<Connection>> open_database(Oid oid,
+                                                                  bool should_upgrade) const;
   void run_worker(Oid database_oid, Worker& worker);
   // Delivers the queued Redis commands of the database `database_oid` to their shards.
   [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid database_oid, Worker& worker,
@@ -322,7 +326,9 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid database_oid
   state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
     return worker->is_connected || worker->has_ended || worker->failure_count != failure_count;
   });
-  if (worker->is_connected) return {};
+  if (worker->is_connected ||
+      (call == nullptr && !is_stopping_ && !unscanned_databases_.contains(database_oid)))
+    return {};
   return Error{errors_by_database_.contains(database_oid)
                    ? errors_by_database_[database_oid]
                    : "the node can't connect to this database"};
@@ -371,6 +377,27 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
 
 // ---- Workers ------------------------------------------------------------------------------------
 
+inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
+                                                                 bool should_upgrade) const {
+  const auto control_connection = open_control_connection(environment_.home);
+  if (!control_connection) return control_connection.error();
+  auto connection =
+      open_database_by_oid(environment_.home, **control_connection, oid,
+                           {.timeout = std::chrono::seconds(15),
+                            .major_version = environment_.database_identity.major_version});
+  if (!connection || !*connection) return connection;
+  const Result<void> upgraded =
+      should_upgrade ? upgrade_database(**connection, environment_.needs_schema_everywhere)
+                     : Result<void>();
+  const Result<bool> has_outbox = upgraded ? has_schema(**connection) : upgraded.error();
+  if (!has_outbox)
+    return Error{"the database with the oid " + std::to_string(oid) +
+                 " can't be opened: " + has_outbox.error().text};
+  (*connection)->socket().set_timeout({});
+  if (!*has_outbox) connection->reset();
+  return connection;
+}
+
 // Runs a worker's thread: connects to the database, delivers its outbox, and retries after errors.
 // After an error, the old connection stays open until a new one replaces it, so that nobody can
 // drop the database in between.
@@ -379,13 +406,9 @@ inline void Outbox::run_worker(Oid database_oid, Worker& worker) {
   std::unique_ptr<Connection> connection;
   Lock lock(mutex_);
   while (!is_stopping_) {
-    auto new_connection = run_unlocked(lock, [&] {
-      auto control_connection = open_control_connection(environment_.home);
-      return control_connection
-                 ? open_and_upgrade_database(environment_.home, **control_connection, database_oid,
-                                             environment_.database_identity.major_version)
-                 : std::move(control_connection);
-    });
+    const bool should_upgrade = unscanned_databases_.contains(database_oid);
+    auto new_connection =
+        run_unlocked(lock, [&] { return open_database(database_oid, should_upgrade); });
     Result<void> result = new_connection ? Result<void>() : new_connection.error();
     if (new_connection) connection = *std::move(new_connection);
     if (result && connection && !is_stopping_)

@@ -13,6 +13,7 @@
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <future>
 #include <map>
 #include <memory>
@@ -43,13 +44,17 @@ namespace seshat::postgres {
 // Runs and controls the PostgreSQL server of this node.
 class Server final : public sql::Postgres {
  public:
+  // Before a planned shutdown of the primary, `end_idle_sessions` is called until it returns true
+  // because no session is left, for at most kDrainTimeoutMs.
   Server(const Config& config, PostgresHome& home, const sql::RaftGroup& group,
-         EarlyCommitCounter& early_commit_counter, Logger logger)
+         EarlyCommitCounter& early_commit_counter, std::function<bool()> end_idle_sessions,
+         Logger logger)
       : config_(config.sql),
         min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
         home_(home),
         group_(group),
         early_commit_counter_(early_commit_counter),
+        end_idle_sessions_(std::move(end_idle_sessions)),
         logger_(std::move(logger)) {}
   // Stops PostgreSQL. Tries a clean shutdown first, so that the next start needs no crash recovery.
   ~Server() override {
@@ -162,7 +167,10 @@ class Server final : public sql::Postgres {
   }
   // Starts or polls a checkpoint. Returns true if the checkpoint has ended or can't be started.
   [[nodiscard]] bool start_or_poll_checkpoint() override {
-    if (checkpoint_connection_) return checkpoint_connection_->socket().wait_until_readable({});
+    if (checkpoint_connection_ && checkpoint_connection_->socket().wait_until_readable({}))
+      return end_idle_sessions_() || clock_.now_ms() >= drain_deadline_ms_;
+    drain_deadline_ms_ = clock_.now_ms() + kDrainTimeoutMs;
+    if (checkpoint_connection_) return false;
     auto connection = Connection::open(home_, {});
     if (!connection) return true;
     checkpoint_connection_ = *std::move(connection);
@@ -182,6 +190,7 @@ class Server final : public sql::Postgres {
   static constexpr std::chrono::seconds kReplyTimeout{15};
   static constexpr std::uint64_t kInstallationSearchIntervalMs = 3'000;
   static constexpr std::uint64_t kSigkillDelayMs = 8'000;
+  static constexpr std::uint64_t kDrainTimeoutMs = 500;
 
   // Stops PostgreSQL, and records `error` as the reason.
   void stop_with_error(const Error& error) {
@@ -212,6 +221,8 @@ class Server final : public sql::Postgres {
   const sql::RaftGroup& group_;
   // Counts the commits that PostgreSQL has made visible without waiting for replication.
   EarlyCommitCounter& early_commit_counter_;
+  const std::function<bool()> end_idle_sessions_;
+  std::uint64_t drain_deadline_ms_ = 0;
   const Logger logger_;
   BootClock clock_;
   Result<Installation> installation_ = Error{};
@@ -324,6 +335,7 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   failure_cause_ =
       home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kDataCorruption;
   home_.remove_all("next");
+  block_local_changes(home_);
   replica_minimum_settings_ =
       target_state_ == LifecycleState::kReplica ? replica_minimum_settings() : MinimumSettings{};
   Result<void> setup_result = write_config_files(config_, home_, "data", replica_minimum_settings_);
@@ -466,7 +478,7 @@ inline Result<Server::ReplayProgress> Server::replay_progress(
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
       "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
-      "pg_is_wal_replay_paused()",
+      "pg_is_wal_replay_paused()",  // this fails if a superuser has promoted the replica
       3);
   if (!row) return row.error();
   if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};

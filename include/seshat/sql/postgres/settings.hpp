@@ -56,10 +56,12 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
       // Makes a running query check its connection every second. Otherwise a long query would keep
       // running after PostgreSQL's main process has died.
       {"client_connection_check_interval", "1s"},
+      {"cron.use_background_workers", "on"},  // pg_cron can't log in through TCP
       {"default_text_search_config", "pg_catalog.english"},
       {"jit", "off"},  // seshat.service forbids memory that is writable and executable
       {"log_checkpoints", "off"},
       {"max_locks_per_transaction", "64"},
+      {"max_logical_replication_workers", "0"},  // by default, their commits do not wait
       {"max_worker_processes", "8"},
       {"max_standby_archive_delay", std::to_string(sql_config.max_replica_delay_ms)},
       {"search_path", "\"$user\", public, extensions"},
@@ -97,6 +99,26 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   for (const auto& [name, value] : settings)
     text.append(name).append(" = ").append(quote_sql(value)) += '\n';
   return text;
+}
+
+// Makes two statements of a superuser fail before they change anything. ALTER SYSTEM would change only
+// one node, and could turn off replication. CREATE TABLESPACE would stop each replica that lacks the
+// directory.
+inline void block_local_changes(const PostgresHome& home) {
+  (void)home.open_file("data/postgresql.auto.conf", O_WRONLY | O_CREAT | O_TRUNC);
+  home.remove_all("data/postgresql.auto.conf.tmp");
+  home.make_directory("data/postgresql.auto.conf.tmp");
+  ::fchmod(home.open_file("data/pg_tblspc", O_RDONLY).fd(), 0500);
+}
+// Returns a better message for an error of PostgreSQL that block_local_changes() has caused, or "".
+[[nodiscard]] inline std::string_view explain_blocked_change(std::string_view error_body) {
+  const std::string_view message = pgwire::find_error_field(error_body, 'M');
+  if (message.find("\"postgresql.auto.conf.tmp\"") != message.npos)
+    return "ALTER SYSTEM would change only one node: use sql.settings on all nodes";
+  if (message.find("\"pg_tblspc/") != message.npos &&
+      pgwire::find_error_field(error_body, 'C') == "42501")
+    return "Seshat does not replicate tablespaces: restore dumps with --no-tablespaces";
+  return {};
 }
 
 // Writes pg_hba.conf and postgresql.conf into the data directory `folder`, which is in `home`.

@@ -50,8 +50,10 @@ class SessionWatchdog {
     if (is_lock_table_full)
       end_sessions(kTopLockHolderQuery, "the lock table is full, and it has most locks");
     if (clock_.now_ms() < next_session_check_at_ms_) return false;
+    if (try_yield_to_superuser()) return true;
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
     next_session_check_at_ms_ = clock_.now_ms() + 1'000;
+    undo_unsafe_changes();
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kSessionsBlockingSeshatQuery, "it holds a lock that the node needs");
@@ -112,14 +114,21 @@ class SessionWatchdog {
   // then need no new locks, so they work even when the lock table is full. The transaction has no
   // snapshot between queries, so it does not hold up VACUUM.
   static constexpr std::string_view kLockCatalogsSql = R"sql(SET track_activities = off; BEGIN;
+    SELECT pg_get_object_address('database', '{postgres}', '{}');
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
+  // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do. Cancels an
+  // attempt to drop the database `postgres`, without which no node could start.
+  static constexpr std::string_view kWaitingSuperusersQuery =
+      R"sql(SELECT WHERE pg_stat_clear_snapshot() IS NULL;
+    SELECT CASE locktype WHEN 'object' THEN pg_cancel_backend(pid) END FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
+    WHERE NOT granted AND pg_has_role(usesysid, 10, 'USAGE') AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
   // New logins queue behind such a lock request. Any user can make one, because some statements
   // wait for their lock before they check privileges.
   static constexpr std::string_view kLoginBlockersQuery = R"sql(
     SELECT pid FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
-    WHERE NOT granted AND mode = 'AccessExclusiveLock' AND (
+    WHERE NOT granted AND mode = 'AccessExclusiveLock' AND NOT pg_has_role(usesysid, 10, 'USAGE') AND (
       locktype = 'relation' AND relation < 16384
         AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
       OR locktype = 'object' AND classid = 'pg_database'::regclass
@@ -162,6 +171,32 @@ WHERE total > 0.75 * size)sql";
   static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
+  // Undoes a superuser's changes that would lock the nodes out, let all commits skip replication, or
+  // hide the warnings of early_commits.hpp.
+  void undo_unsafe_changes() {
+    const auto repairs = run_query(R"sql(SELECT * FROM (
+      SELECT 'UPDATE pg_database SET datallowconn = true WHERE oid = ' || oid FROM pg_database WHERE datname = 'postgres' AND NOT datallowconn
+      UNION ALL SELECT 'ALTER ROLE seshat_admin LOGIN' FROM pg_authid WHERE oid = 10 AND NOT rolcanlogin
+      UNION ALL SELECT format('ALTER ROLE %s %s RESET %s', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'),
+          (SELECT format('IN DATABASE %I', datname) FROM pg_database WHERE oid = setdatabase), split_part(setting, '=', 1))
+        FROM pg_db_role_setting, unnest(setconfig) AS setting WHERE setting ~ '^(log_min_messages|log_error_verbosity|lc_messages)='
+          OR setting ~ '^synchronous_commit=' AND setdatabase = 0 AND setrole IN (0, 10)) AS repairs
+      WHERE NOT pg_is_in_recovery() LIMIT 1)sql");
+    if (!repairs || repairs->empty()) return;
+    logger_.warn(
+        "undoes a change of the SQL administrator, because Seshat depends on the old value",
+        {{"statement", repairs->at(0).at(0)}});
+    (void)run_query(repairs->at(0).at(0) + "; COMMIT; " + std::string(kLockCatalogsSql));
+  }
+  // Releases the catalog locks until the next call if a superuser waits for one.
+  [[nodiscard]] bool try_yield_to_superuser() {
+    const auto rows = run_query(std::string(kWaitingSuperusersQuery));
+    if (!rows || rows->empty()) return false;
+    if (std::ranges::count(*rows, Connection::Row{"t"}) == 0) connection_.reset();
+    if (connection_)
+      logger_.warn("cancels an SQL statement, because the node needs the database postgres");
+    return true;
+  }
   // Ends the sessions of `role`, and refuses that role for ten minutes.
   void ban_role(const std::string& role_oid, const std::string& role) {
     constexpr std::uint64_t kBanDurationMs = 600'000;

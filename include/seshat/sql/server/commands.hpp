@@ -173,10 +173,8 @@ inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp:
 
 inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
   const auto primary_connection = connect_to_primary("postgres");
-  const auto rows = primary_connection
-                        ? UserAdministration(**primary_connection, {}, postgres_major_version())
-                              .list_users_and_groups()
-                        : primary_connection.error();
+  const auto rows = primary_connection ? RoleAdministration::list(**primary_connection)
+                                       : primary_connection.error();
   if (!rows) return reply.error("ERR " + rows.error().text);
   reply.array(rows->size());
   for (const Connection::Row& row : *rows) {
@@ -195,27 +193,24 @@ inline Result<std::string> AdminCommands::run_user_subcommand(const std::string&
                                                               Arguments args) const {
   const auto primary_connection = connect_to_primary("postgres");
   if (!primary_connection) return primary_connection.error();
-  UserAdministration user_administration(
-      **primary_connection,
-      [this](const std::string& database) { return connect_to_primary(database); },
-      postgres_major_version());
-  const std::string lowercase_second_arg = args.size() == 2 ? to_lower(args[1]) : "";
-  if (subcommand == "user" && args.size() == 2)
-    return user_administration.upsert_database_owner(args[0], args[1]);
-  if (subcommand == "reader" && args.size() == 3)
-    return user_administration.upsert_read_only_user(args[0], args[1], args[2]);
-  if (subcommand == "operator" && args.size() == 2)
-    return user_administration.upsert_operator_user(args[0], args[1]);
-  if (subcommand == "keys" && (lowercase_second_arg == "on" || lowercase_second_arg == "off"))
-    return user_administration.set_redis_key_access(args[0], lowercase_second_arg == "on");
-  if (subcommand == "group" && args.size() == 1) return user_administration.add_group(args[0]);
-  if (const std::string on_or_off = args.size() == 3 ? to_lower(args[2]) : "";
-      subcommand == "member" && (on_or_off == "on" || on_or_off == "off"))
-    return user_administration.set_membership(args[0], args[1], on_or_off == "on");
-  if ((subcommand == "lock" || subcommand == "unlock") && args.size() == 1)
-    return user_administration.set_user_locked(args[0], subcommand == "lock");
-  if (subcommand == "remove" && (args.size() == 1 || lowercase_second_arg == "force"))
-    return user_administration.remove_user(args[0], lowercase_second_arg == "force");
+  RoleAdministration role(
+      environment_.home, **primary_connection,
+      {.port = postgres::UnixSocketPort::kPrimary, .major_version = postgres_major_version()},
+      args.empty() ? "" : args[0]);
+  const auto is = [&](const char* name, std::size_t count) {
+    return subcommand == name && args.size() == count;
+  };
+  const std::string last_word = args.empty() ? "" : to_lower(args.back());
+  const bool has_switch = last_word == "on" || last_word == "off";
+  if (is("user", 2)) return role.make_user(args[1]);
+  if (is("reader", 3)) return role.make_reader(args[1], args[2]);
+  if (is("operator", 2)) return role.make_operator(args[1]);
+  if (is("group", 1)) return role.make_group();
+  if (is("keys", 2) && has_switch) return role.set_key_access(last_word == "on");
+  if (is("member", 3) && has_switch) return role.set_membership(args[1], last_word == "on");
+  if (is("lock", 1) || is("unlock", 1)) return role.set_locked(subcommand == "lock");
+  if (is("remove", 1) || (is("remove", 2) && last_word == "force"))
+    return role.remove(args.size() == 2);
   return Error{
       "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
       "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
@@ -246,14 +241,11 @@ inline Result<std::string> AdminCommands::change_extension(Arguments args,
   }
   const auto primary_connection = connect_to_primary(database);
   if (!primary_connection) return primary_connection.error();
-  if (action == "drop") {
-    const Result<void> dropped = postgres::drop_extension(**primary_connection, extension_name);
-    if (!dropped) return dropped.error();
-    return "dropped the extension " + extension_name + " from the database " + database;
-  }
-  Result<std::string> extension_version = postgres::install_or_update_extension(
-      **primary_connection, extension_name, action == "update");
+  Result<std::string> extension_version =
+      postgres::change_extension(**primary_connection, extension_name, action);
   if (!extension_version) return extension_version;
+  if (action == "drop")
+    return "dropped the extension " + extension_name + " from the database " + database;
   return "the database " + database + " has the extension " + extension_name + ", version " +
          *extension_version;
 }

@@ -65,6 +65,8 @@ class ReplyGate {
     return !has_session_ended && confirmation.get();
   }
 
+  void count_early_commit() { early_commit_counter_.count_early_commit(); }
+
  private:
   // Waits until all early commits are in the Raft log. An early commit is one that PostgreSQL made
   // visible before it was replicated. Returns false on failure.

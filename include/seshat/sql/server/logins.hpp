@@ -2,7 +2,8 @@
 // seshat/sql/server/logins.hpp - authorizes SQL clients after PostgreSQL's password check.
 //
 // PostgreSQL lets every user into every new database. Seshat is stricter: a user must own the
-// database, be an operator, or have an explicit grant of CONNECT.
+// database, be an operator, or have an explicit grant of CONNECT. Among the administrator's own roles
+// and databases, PostgreSQL's rule applies.
 //
 // An operator is an administrative user who may enter any database. In a user's database, the
 // operator's session runs under a stand-in role, which has only the rights of the database's owner.
@@ -42,11 +43,13 @@ class LoginAuthorizer {
     bool may_use_redis_keys = false;
     // Whether the role may stay connected: neither the role nor its creator is locked out.
     bool is_login_enabled = false;
-    bool is_seshat_created_role = false;  // the role was created by `seshat sql`
+    bool may_use_spare_slot = false;  // the role is a superuser, or was created by `seshat sql`
     // The role that an operator's session must switch to in a user's database. The role has only
     // the rights of the database's owner. Empty for all other sessions.
     std::string stand_in_role = {};
     std::string database_owner = {};
+    bool is_superuser = false;
+    bool is_privileged_operator = false;  // an operator who could become a superuser here
   };
 
   LoginAuthorizer(const postgres::PostgresHome& home, std::uint64_t max_connections)
@@ -67,28 +70,35 @@ class LoginAuthorizer {
   }
   // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<SessionRights> query_session_rights(std::uint64_t pid) {
+    const std::string is_managed = " IN " + std::string(postgres::kSeshatCreatedRolesQuery);
     const auto row = query_row(
         R"sql(
-      SELECT datid, datname = 'postgres' OR pg_get_userbyid(usesysid) = 'seshat_local' AND datdba = 10
-        OR pg_has_role(usesysid, datdba, 'USAGE') OR pg_has_role(usesysid, to_regrole('seshat_operator'), 'USAGE')
-        OR EXISTS (SELECT FROM aclexplode(datacl)
-                   WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE')),
-        pg_has_role(usesysid, 'seshat_keys', 'USAGE'), )sql" +
-        postgres::allowed_session_condition_sql() + ", usesysid IN " +
-        std::string(postgres::kSeshatCreatedRolesQuery) +
-        R"sql(,
-        CASE WHEN datdba <> 10 AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')
-          THEN concat_ws('_', 'seshat', usesysid, datdba) END, pg_get_userbyid(datdba)
-        FROM pg_database, pg_stat_get_activity()sql" +
-        std::to_string(pid) + ") WHERE oid = datid");
+      SELECT datid, datname = 'postgres' OR rolname = 'seshat_local' AND datdba = 10 OR is_operator
+        OR pg_has_role(usesysid, datdba, 'USAGE') OR EXISTS (SELECT FROM aclexplode(datacl)
+          WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE'))
+        OR NOT ARRAY[usesysid, datdba] && ARRAY)sql" +
+        postgres::role_family_sql("oid" + is_managed) +
+        ", pg_has_role(usesysid, 'seshat_keys', 'USAGE'), " +
+        postgres::allowed_session_condition_sql() + ", rolsuper OR usesysid" + is_managed +
+        ", CASE WHEN is_operator AND datdba <> 10 THEN concat_ws('_', 'seshat', usesysid, datdba) "
+        "END, pg_get_userbyid(datdba), rolsuper, "
+        "is_operator AND " +
+        "(" + postgres::is_privileged_sql("usesysid") + " OR datdba <> 10 AND " +
+        postgres::is_privileged_sql("datdba") + ")" + " FROM pg_stat_get_activity(" +
+        std::to_string(pid) +
+        R"sql() JOIN pg_database d ON d.oid = datid JOIN pg_authid r ON r.oid = usesysid,
+        LATERAL (SELECT NOT rolsuper AND pg_has_role(usesysid, to_regrole('seshat_operator'), 'MEMBER')) AS o(is_operator))sql");
     if (!row) return row.error();
+    const auto flag = [&](std::size_t column) { return row->at(column) == "t"; };
     return SessionRights{postgres::parse_uint_or_zero(row->at(0)),
-                         row->at(1) == "t",
-                         row->at(2) == "t",
-                         row->at(3) == "t",
-                         row->at(4) == "t",
+                         flag(1),
+                         flag(2),
+                         flag(3),
+                         flag(4),
                          row->at(5),
-                         row->at(6)};
+                         row->at(6),
+                         flag(7),
+                         flag(8)};
   }
 
   // Ensures that `rights.stand_in_role` exists. An operator's session runs as this role in another
@@ -115,12 +125,11 @@ class LoginAuthorizer {
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
   // user from locking out all others. To get a spare slot, a user must have fewer than two
-  // connections and must have been created by `seshat sql` (`is_seshat_created_role`).
-  [[nodiscard]] bool try_acquire_connection_slot(const std::string& user,
-                                                 bool is_seshat_created_role) {
+  // connections.
+  [[nodiscard]] bool try_acquire_connection_slot(const std::string& user, bool may_use_spare_slot) {
     const std::lock_guard lock(slots_mutex_);
     const std::uint64_t spare_slot_count =
-        is_seshat_created_role && connected_user_names_.count(user) < 2
+        may_use_spare_slot && connected_user_names_.count(user) < 2
             ? postgres::kFairShareExtraConnections
             : 0;
     if (connected_user_names_.size() >= max_connections_ + spare_slot_count) return false;
@@ -141,14 +150,13 @@ class LoginAuthorizer {
     const auto primary_connection = postgres::Connection::open(
         home_, {.port = postgres::UnixSocketPort::kPrimary, .timeout = std::chrono::seconds(15)});
     if (!primary_connection) return primary_connection.error();
-    const std::string& role_name = rights.stand_in_role;
     return (*primary_connection)
-        ->execute(
-            "DO $$ BEGIN IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = '" +
-            role_name + "') THEN EXECUTE format('ALTER ROLE " + role_name +
-            " RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF; END $$; CREATE ROLE " +
-            role_name + " LOGIN BYPASSRLS IN ROLE seshat_stand_ins, " +
-            postgres::quote_sql(rights.database_owner, '"'));
+        ->execute("DO $$ DECLARE name text := '" + rights.stand_in_role + R"sql('; BEGIN
+      IF EXISTS (SELECT FROM pg_authid WHERE NOT rolbypassrls AND rolname = name) THEN
+        EXECUTE format('ALTER ROLE %s RENAME TO %I', name, 'renamed_' || gen_random_uuid());
+      END IF;
+      EXECUTE format('CREATE ROLE %s LOGIN BYPASSRLS IN ROLE seshat_stand_ins, %s', name, split_part(name, '_', 3)::regrole);
+    END $$)sql");
   }
 
   // Returns whether a query finds any row. `from_clause` is the query's SQL text after FROM.

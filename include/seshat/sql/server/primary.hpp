@@ -17,6 +17,7 @@
 #include "seshat/sql/postgres/databases.hpp"
 #include "seshat/sql/postgres/outbox.hpp"
 #include "seshat/sql/postgres/probe.hpp"
+#include "seshat/sql/server/users.hpp"
 
 namespace seshat::sql_server {
 
@@ -24,12 +25,20 @@ namespace seshat::sql_server {
 class PrimaryServices {
  public:
   [[nodiscard]] static Result<std::shared_ptr<PrimaryServices>> start(
-      const postgres::Outbox::Environment& environment, const Clock& clock) {
+      const postgres::Outbox::Environment& environment, const Clock& clock,
+      const std::string& admin_password) {
     const auto control_connection = postgres::open_control_connection(environment.home);
     if (!control_connection) return control_connection.error();
     const Result<void> upgraded = postgres::upgrade_roles_and_template0(
-        environment.home, **control_connection, environment.database_identity.major_version);
+        environment.home, **control_connection, environment.needs_schema_everywhere);
     if (!upgraded) return upgraded.error();
+    if (!admin_password.empty()) {
+      const auto made = RoleAdministration(environment.home, **control_connection, {}, "postgres")
+                            .make_administrator(admin_password);
+      if (!made)
+        environment.logger.error("sql.admin_password was not applied",
+                                 {{"reason", made.error().text}});
+    }
     const auto rows =
         (*control_connection)
             ->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
@@ -86,6 +95,15 @@ class PrimaryServices {
     return {};
   }
 
+  [[nodiscard]] bool is_known_to_have_schema(postgres::Oid oid) {
+    const std::lock_guard lock(mutex_);
+    return oids_with_schema_.contains(oid);
+  }
+  void record_schema(postgres::Oid oid) {
+    const std::lock_guard lock(mutex_);
+    oids_with_schema_.insert(oid);
+  }
+
   // Delivers the Redis commands of committed SQL transactions to their shards.
   postgres::Outbox outbox;
   // A health check that connects to the primary and commits, as a client would.
@@ -98,6 +116,7 @@ class PrimaryServices {
   std::set<postgres::Oid> accepted_database_oids_;
   // The databases that have failed the locale check of accept_or_drop_new_databases().
   std::set<postgres::Oid> refused_database_oids_;
+  std::set<postgres::Oid> oids_with_schema_;
 };
 
 }  // namespace seshat::sql_server

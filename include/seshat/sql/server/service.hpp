@@ -180,13 +180,15 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   std::atomic<bool> is_clone_requested_{false};
   std::atomic<bool> should_restart_primary_{false};
   std::atomic<bool> is_preparing_to_stop_{false};
+  std::atomic<bool> refuses_clients_{false};
   // Used only by poll_shutdown_preparation().
+  std::uint64_t stop_began_at_ms_ = 0;
   std::uint64_t leader_transfer_deadline_ms_ = 0;
   RelayEventLoopPool relay_loop_pool_;
   const Session::Environment session_environment_{
       environment_.config,       home_,           shared_status_,    tunnel_registry_,  reply_gate_,
       environment_.redis_bridge, clock_,          login_authorizer_, session_watchdog_, logger_,
-      is_preparing_to_stop_,     relay_loop_pool_};
+      refuses_clients_,          relay_loop_pool_};
   SessionRegistry session_registry_{session_environment_, environment_.tls};
   AdminCommands admin_commands_{
       {home_, shared_status_, clock_, [this] { is_clone_requested_ = true; }}};
@@ -208,6 +210,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   // The status after the last sql::PostgresSupervisor::step(). It contains only this node's report.
   ServiceStatus last_supervisor_status_;
   std::atomic<std::uint64_t> last_supervisor_step_at_ms_{0};
+  std::atomic<std::uint64_t> last_served_at_ms_{clock_.now_ms()};
   sql::PostgresReport last_sent_report_;
   std::uint64_t next_report_at_ms_ = 0;
   std::string last_logged_problem_;
@@ -232,7 +235,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
 // waiting for PostgreSQL.
 inline Service::~Service() {
   environment_.group.set_listener(nullptr);
-  is_preparing_to_stop_ = true;
+  is_preparing_to_stop_ = refuses_clients_ = true;
   shared_status_.close();
   {
     const std::lock_guard lock(supervisor_mutex_);
@@ -245,10 +248,21 @@ inline Service::~Service() {
   admin_thread_pool_.stop();
 }
 
+//   the probes fail ──> new clients are refused, and open transactions finish ──> the primary moves
 inline bool Service::poll_shutdown_preparation() {
+  constexpr std::uint64_t kProbeGraceMs = 1'000;  // for a load balancer to notice
+  constexpr std::uint64_t kDrainTimeoutMs = 10'000;
   constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
-  if (!is_preparing_to_stop_.exchange(true)) {
+  if (!is_preparing_to_stop_.exchange(true)) stop_began_at_ms_ = clock_.now_ms();
+  if (leader_transfer_deadline_ms_ == 0) {
     const SharedStatus::StatusPtr status = shared_status_.current();
+    const std::uint64_t elapsed_ms = clock_.now_ms() - stop_began_at_ms_;
+    if (elapsed_ms < kProbeGraceMs && status->is_accepting_clients() &&
+        status->group_view.members.size() > 1)
+      return false;
+    refuses_clients_ = true;
+    if (!session_registry_.drain(Session::Drain::kOwnClients) && elapsed_ms < kDrainTimeoutMs)
+      return false;
     const auto can_become_leader = [&](NodeId voter) {
       return voter != status->group_view.self && status->report_of(voter).can_lead;
     };
@@ -295,8 +309,9 @@ inline void Service::start_periodic_threads() {
 
 inline void Service::run_supervisor_loop() {
   name_this_thread("seshat-keeper");
-  postgres::Server server(environment_.config, home_, environment_.group, early_commit_counter_,
-                          logger_);
+  postgres::Server server(
+      environment_.config, home_, environment_.group, early_commit_counter_,
+      [this] { return session_registry_.drain(Session::Drain::kAllClients); }, logger_);
   sql::PostgresSupervisor supervisor(environment_.group, server, {system_random});
   std::unique_lock lock(supervisor_mutex_);
   while (!should_stop_supervisor_) {
@@ -339,8 +354,9 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
     auto new_primary_services = PrimaryServices::start(
         {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
-         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
-        clock_);
+         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers,
+         group_view.cluster_version < ClusterVersion::k1_2},
+        clock_, environment_.config.sql.admin_password);
     if (!new_primary_services)
       supervisor.stop_postgres_for_restart(
           {"the outbox can't start: " + new_primary_services.error().text});
@@ -417,6 +433,7 @@ inline void Service::publish_status() {
   session_registry_.close_stale_sessions(status);
   log_status_changes(own_report, status);
   shared_status_.publish(status);
+  if (status.is_accepting_clients()) last_served_at_ms_ = now_ms;
   const auto fields_sent_on_change = [](const sql::PostgresReport& report) {
     return std::tie(report.state, report.problem, report.database_id, report.can_lead,
                     report.primary_term, report.admits_clients, report.replica_term,
@@ -495,9 +512,12 @@ inline sql::Metrics Service::metrics() const {
   metrics.is_primary = status->own_report().state == sql::PostgresState::kPrimary;
   metrics.primary_node_id = status->is_accepting_clients() ? status->group_view.leader.value : 0;
   // Make a rolling restart wait while this node's SQL database is missing or out of date. The
-  // exception is Raft term 0, when SQL is still being enabled and no database exists yet.
-  if (status->group_view.self == NodeId{} ||
-      (status->group_view.term != Term{} && !status->own_report().is_caught_up)) {
+  // exception is Raft term 0, when SQL is still being enabled and no database exists yet. If SQL
+  // stays down, no node may have a current copy, and the keys must still have ready nodes.
+  constexpr std::uint64_t kMaxFailoverMs = 15'000;
+  if (clock_.now_ms() < last_served_at_ms_ + kMaxFailoverMs &&
+      (status->group_view.self == NodeId{} ||
+       (status->group_view.term != Term{} && !status->own_report().is_caught_up))) {
     metrics.restart_blocked_reason =
         "this node has no current copy of the SQL database; see seshat sql status";
   }

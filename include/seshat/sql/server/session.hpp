@@ -39,6 +39,7 @@
 #include "seshat/sql/postgres/settings.hpp"
 #include "seshat/sql/postgres/watchdog.hpp"
 #include "seshat/sql/redis_bridge.hpp"
+#include "seshat/sql/server/activity.hpp"
 #include "seshat/sql/server/gate.hpp"
 #include "seshat/sql/server/key_queries.hpp"
 #include "seshat/sql/server/logins.hpp"
@@ -143,6 +144,18 @@ class Session {
     connection_.client_pipe->close();
   }
 
+  // Which sessions drain() ends as soon as they are outside a transaction.
+  enum class Drain : std::uint8_t { kOwnClients, kAllClients };
+  // Returns false while a stop should wait for this session. Call it repeatedly.
+  [[nodiscard]] bool drain(Drain which) {
+    const std::lock_guard lock(mutex_);
+    if (has_ended_ || !has_logged_in_ || uses_redis_pseudo_database_) return true;
+    if (which == Drain::kOwnClients && !is_tcp_client())
+      return activity_.has_finished_transaction();
+    if (activity_.try_end() && !is_drained_.exchange(true)) server_pipe_->close();
+    return false;
+  }
+
   [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
   // Returns whether the client has logged in through the replica port.
   [[nodiscard]] bool is_replica_port_client() const {
@@ -158,6 +171,9 @@ class Session {
   enum class ReplyKind : std::uint8_t {
     kOther,
     kReadOnlyError,
+    kBlockedChange,
+    kEarlyCommit,
+    kSubscriptionCreated,
     kDatabaseCreated,
     kPossibleCommit,
     kPreparedCommit
@@ -236,9 +252,9 @@ class Session {
   [[nodiscard]] MaybeFatalError reconnect_as_stand_in_role(std::string& startup_messages);
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeFatalError relay_until_closed();
-  // The next three functions decide whether the Relay may forward bytes. Only
-  // await_replies_approved() may block.
+  // The next four functions decide whether the Relay may forward bytes. Only await_*() may block.
   [[nodiscard]] bool try_approve_request(std::string_view bytes);
+  [[nodiscard]] bool await_request_approved();
   [[nodiscard]] bool try_approve_replies(std::string_view bytes);
   // Waits until PostgreSQL's reply `bytes` may go to the client. Returns false if the bytes must
   // never be sent.
@@ -248,9 +264,17 @@ class Session {
   // Does the work that must precede forwarding PostgreSQL's latest message. Returns a notice for
   // the client ("" for none), or nullopt if the message must not be sent.
   [[nodiscard]] std::optional<std::string> prepare_to_forward_reply();
-  // Updates can_inject_error_ after replies were forwarded. Seshat may send its own error only
-  // between messages, and not directly after an error from PostgreSQL.
-  void update_can_inject_error() {
+  // The ReadyForQuery messages among some replies.
+  struct ReadyMessages {
+    void count_if_ready(const pgwire::MessageScanner& reply) {
+      if (reply.type() == 'Z') *this = {count + 1, reply.body() == "I" ? 'I' : 'T'};
+    }
+    int count = 0;
+    char last_status = 'I';
+  };
+  // Seshat may send its own error only between messages, and not directly after one from PostgreSQL.
+  void on_replies_approved(ReadyMessages ready) {
+    if (ready.count != 0) activity_.on_ready(ready.count, ready.last_status);
     can_inject_error_ = reply_scanner_.is_between_messages() && reply_scanner_.type() != 'E';
   }
 
@@ -270,6 +294,10 @@ class Session {
   std::optional<std::string> user_holding_connection_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
+  // Whether the database has Seshat's schema. kNeeded: the current request names one of its functions.
+  enum class Schema : std::uint8_t { kUnknown, kNeeded, kSettled } schema_ = Schema::kSettled;
+  SessionActivity activity_;
+  std::atomic<bool> is_drained_{false};  // the session ends between two transactions
   // If set, the client gets this error instead of primary_lost_error() when the session ends.
   std::optional<FatalError> error_to_send_on_close_;
   // Whether the client has logged in at a TCP port without a password.
@@ -521,8 +549,8 @@ inline Session::MaybeFatalError Session::prepare_startup_parameters() {
   if (*has_passwords) return std::nullopt;
   if (client_kind_ != ClientKind::kLocalClient) {
     return FatalError{"28000",
-                      "this client needs a password, but no SQL user has one yet: run `seshat "
-                      "sql user NAME` on a node"};
+                      "this client needs a password, but no SQL user has one yet: run `seshat sql "
+                      "user NAME` on a node, or set sql.admin_password"};
   }
   if (parameters["database"] == user) {
     const Result<bool> database_exists = environment_.login_authorizer.has_database(user);
@@ -635,16 +663,22 @@ inline Session::MaybeFatalError Session::authorize() {
   const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<LoginAuthorizer::SessionRights> rights =
       server_route_ == ServerRoute::kTunnel
-          ? LoginAuthorizer::SessionRights{.is_seshat_created_role = true}
+          ? LoginAuthorizer::SessionRights{.may_use_spare_slot = true}
           : environment_.login_authorizer.query_session_rights(backend_pid_);
   if (!rights) return make_cannot_connect_error(rights.error().text);
-  if (!environment_.login_authorizer.try_acquire_connection_slot(user,
-                                                                 rights->is_seshat_created_role))
+  if (!environment_.login_authorizer.try_acquire_connection_slot(user, rights->may_use_spare_slot))
     return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
   user_holding_connection_slot_ = user;
   session_rights_ = *rights;
   if (server_route_ == ServerRoute::kTunnel)
     return std::nullopt;  // the leader has done the checks below
+  if (rights->is_superuser && environment_.config.sql.admin_password.empty())
+    return FatalError{"28000", "a superuser may log in only if all nodes have sql.admin_password"};
+  if (rights->is_privileged_operator)
+    return FatalError{
+        "28000",
+        "this operator could become a superuser, through the database's owner or through a user: "
+        "use the administrator, or let it run REVOKE that_user FROM seshat_operator"};
   if (!rights->is_login_enabled)
     return FatalError{"28000", "the maker of the role " + user + " is locked or gone"};
   if (server_route_ == ServerRoute::kReplica && environment_.session_watchdog.is_role_banned(user))
@@ -658,6 +692,8 @@ inline Session::MaybeFatalError Session::authorize() {
         "42501", "permission denied for this database: its owner must GRANT CONNECT to " + user +
                      " by name"};
   }
+  if (!primary_services_ || !primary_services_->is_known_to_have_schema(rights->database_oid))
+    schema_ = Schema::kUnknown;
   if (!primary_services_) return std::nullopt;
   database_oid_ = rights->database_oid;
   Result<void> database_prepared =
@@ -668,29 +704,56 @@ inline Session::MaybeFatalError Session::authorize() {
                            : make_cannot_connect_error(database_prepared.error().text);
 }
 
-// Returns false if the request must wait because it might drop or copy a database. That is unsafe
-// until the Outbox has scanned all databases for pending Redis commands. It is enough to search the
-// request for the word "database": DROP DATABASE and CREATE DATABASE can't be hidden in a function,
-// because PostgreSQL does not allow them there.
+// Returns false if the request must wait, because it might call a function that the database lacks,
+// or might drop or copy a database. The latter is unsafe until the Outbox has scanned all databases.
+// It is enough to search for the word "database", because PostgreSQL does not allow DROP DATABASE and
+// CREATE DATABASE in a function.
 inline bool Session::try_approve_request(std::string_view bytes) {
+  constexpr std::size_t kTailBytes = 24;
   has_client_sent_terminate_ = bytes.ends_with(pgwire::MessageBuilder().to_message('X'));
-  constexpr std::string_view kDatabaseKeyword = "database";
-  if (!primary_services_ || primary_services_->outbox.is_initial_scan_done()) return true;
-  const std::string lowercase_request = previous_request_tail_ + to_lower(bytes);
-  previous_request_tail_ = lowercase_request.substr(
-      lowercase_request.size() - std::min(lowercase_request.size(), kDatabaseKeyword.size()));
-  return lowercase_request.find(kDatabaseKeyword) == std::string::npos;
+  if (!activity_.on_request(bytes)) {
+    is_drained_ = true;
+    return false;
+  }
+  const bool is_scanning = primary_services_ && !primary_services_->outbox.is_initial_scan_done();
+  if (!is_scanning && schema_ == Schema::kSettled) return true;
+  std::string& text = previous_request_tail_.append(bytes);
+  if (schema_ == Schema::kUnknown && postgres::names_key_function(text)) schema_ = Schema::kNeeded;
+  const bool must_wait = is_scanning && to_lower(text).find("database") != text.npos;
+  text.erase(0, text.size() - std::min(text.size(), kTailBytes));
+  return !must_wait && schema_ != Schema::kNeeded;
+}
+
+inline bool Session::await_request_approved() {
+  if (is_drained_ || (primary_services_ && !primary_services_->outbox.await_initial_scan()))
+    return false;
+  if (schema_ != Schema::kNeeded) return true;
+  schema_ = Schema::kUnknown;
+  const auto rights = environment_.login_authorizer.query_session_rights(backend_pid_);
+  if (!rights || !rights->may_use_redis_keys) return true;
+  const Result<void> created = postgres::ensure_schema(
+      environment_.home, rights->database_oid,
+      environment_.shared_status.current()->group_view.wal_metadata.database.major_version);
+  if (created) schema_ = Schema::kSettled;
+  if (created && primary_services_) primary_services_->record_schema(database_oid_);
+  if (!created)
+    environment_.logger.warn("can't create the schema seshat",
+                             {{"pid", backend_pid_}, {"reason", created.error().text}});
+  return true;
 }
 
 inline Session::MaybeFatalError Session::relay_until_closed() {
-  Relay relay(
-      environment_.relay_loop_pool.next_loop(), *client_pipe_, *server_pipe_,
-      {std::bind_front(&Session::try_approve_request, this),
-       [this](std::string_view&) { return primary_services_->outbox.await_initial_scan(); }},
-      {std::bind_front(&Session::try_approve_replies, this),
-       std::bind_front(&Session::await_replies_approved, this)});
+  Relay relay(environment_.relay_loop_pool.next_loop(), *client_pipe_, *server_pipe_,
+              {std::bind_front(&Session::try_approve_request, this),
+               [this](std::string_view&) { return await_request_approved(); }},
+              {std::bind_front(&Session::try_approve_replies, this),
+               std::bind_front(&Session::await_replies_approved, this)});
   relay.run(unprocessed_input_, [this] {
     if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
+      if (is_drained_)
+        error_to_send_on_close_ = {"57P01",
+                                   "a node is stopping, or the primary is moving: connect again. "
+                                   "No transaction was interrupted"};
       const FatalError final_error = error_to_send_on_close_.value_or(primary_lost_error());
       (void)client_pipe_->write(
           pgwire::encode_error_or_notice("FATAL", final_error.sqlstate, final_error.text));
@@ -707,9 +770,14 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
   const char type = reply.type();
   if (type == 'E' && pgwire::find_error_field(reply.body(), 'C') == "25006")
     return ReplyKind::kReadOnlyError;
+  if (type == 'E' && !postgres::explain_blocked_change(reply.body()).empty())
+    return ReplyKind::kBlockedChange;
+  if (type == 'N' && pgwire::find_error_field(reply.body(), 'R') == "SyncRepWaitForLSN")
+    return ReplyKind::kEarlyCommit;
   const std::string_view command_tag =
       type == 'C' ? pgwire::Reader(reply.body()).read_cstring() : "";
   if (command_tag == "CREATE DATABASE") return ReplyKind::kDatabaseCreated;
+  if (command_tag == "CREATE SUBSCRIPTION") return ReplyKind::kSubscriptionCreated;
   if (command_tag == "COMMIT PREPARED") return ReplyKind::kPreparedCommit;
   return (type == 'Z' && reply.body() == "I") || command_tag.starts_with("COMMIT")
              ? ReplyKind::kPossibleCommit
@@ -721,10 +789,10 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
 inline bool Session::try_approve_replies(std::string_view bytes) {
   if (bytes.size() >= Relay::kLargeReadBytes) return false;
   pgwire::MessageScanner scanner = reply_scanner_;
-  while (!bytes.empty()) {
-    const ReplyKind kind = scanner.try_read_next_message(bytes) && database_oid_ != 0
-                               ? classify_reply(scanner)
-                               : ReplyKind::kOther;
+  ReadyMessages ready;
+  while (!bytes.empty() && scanner.try_read_next_message(bytes)) {
+    ready.count_if_ready(scanner);
+    const ReplyKind kind = database_oid_ != 0 ? classify_reply(scanner) : ReplyKind::kOther;
     if (kind == ReplyKind::kOther) continue;
     if (kind != ReplyKind::kPossibleCommit ||
         !primary_services_->outbox.are_session_commands_done(database_oid_, backend_pid_))
@@ -734,7 +802,7 @@ inline bool Session::try_approve_replies(std::string_view bytes) {
       (has_ended_ || !environment_.reply_gate.is_safe_to_reply(term_at_connect_)))
     return false;
   reply_scanner_ = std::move(scanner);
-  update_can_inject_error();
+  on_replies_approved(ready);
   return true;
 }
 
@@ -759,7 +827,16 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
     error_to_send_on_close_ = {"22023", accepted.error().text};
     return std::nullopt;
   }
-  if (kind == ReplyKind::kOther) return "";
+  if (kind == ReplyKind::kBlockedChange)
+    return pgwire::encode_error_or_notice("ERROR", "0A000",
+                                          postgres::explain_blocked_change(reply_scanner_.body()));
+  if (kind == ReplyKind::kSubscriptionCreated)
+    return encode_warning(
+        "01000",
+        "subscriptions run only with max_logical_replication_workers in sql.settings, and a "
+        "failover can lose their rows unless they have synchronous_commit = on");
+  if (kind == ReplyKind::kEarlyCommit) environment_.reply_gate.count_early_commit();
+  if (kind == ReplyKind::kOther || kind == ReplyKind::kEarlyCommit) return "";
   const std::optional<std::string> warning = primary_services_->outbox.await_commands(
       database_oid_, kind == ReplyKind::kPreparedCommit ? 0 : backend_pid_);
   return warning ? std::optional(encode_warning("01000", *warning)) : std::nullopt;
@@ -770,22 +847,26 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
 // If part of that message was already sent, the warning follows the message instead.
 inline bool Session::await_replies_approved(std::string_view& bytes) {
   replies_with_notices_.clear();
+  ReadyMessages ready;
   std::size_t copied_bytes = 0;  // how much of `bytes` was copied to `replies_with_notices_`
   for (std::string_view unscanned_bytes = bytes; !unscanned_bytes.empty();) {
     const bool is_message_start = reply_scanner_.is_between_messages();
     const std::size_t scan_start_offset = bytes.size() - unscanned_bytes.size();
-    if (!reply_scanner_.try_read_next_message(unscanned_bytes) || database_oid_ == 0) continue;
+    if (!reply_scanner_.try_read_next_message(unscanned_bytes)) continue;
+    ready.count_if_ready(reply_scanner_);
+    if (database_oid_ == 0) continue;
     const std::optional<std::string> notice = prepare_to_forward_reply();
     if (!notice) {
       has_ended_ = true;
       return false;
     }
-    if (notice->empty()) continue;
+    const bool replaces_error = notice->starts_with('E');
+    if (notice->empty() || (replaces_error && !is_message_start)) continue;
     const std::size_t insert_offset =
         is_message_start ? scan_start_offset : bytes.size() - unscanned_bytes.size();
     replies_with_notices_.append(bytes.substr(copied_bytes, insert_offset - copied_bytes))
         .append(*notice);
-    copied_bytes = insert_offset;
+    copied_bytes = replaces_error ? bytes.size() - unscanned_bytes.size() : insert_offset;
   }
   ReplyGate& gate = environment_.reply_gate;
   if (primary_services_ && !bytes.empty() &&
@@ -797,7 +878,7 @@ inline bool Session::await_replies_approved(std::string_view& bytes) {
   }
   if (!replies_with_notices_.empty())
     bytes = replies_with_notices_.append(bytes.substr(copied_bytes));
-  update_can_inject_error();
+  on_replies_approved(ready);
   return true;
 }
 

@@ -78,6 +78,13 @@ class SessionRegistry {
     for (const auto& [id, running_session] : running_sessions_)
       running_session.session->close_if_stale(status);
   }
+  // Calls Session::drain() on all sessions. Returns whether none is left to wait for.
+  [[nodiscard]] bool drain(Session::Drain which) {
+    const std::lock_guard lock(mutex_);
+    return std::ranges::count_if(running_sessions_, [which](const auto& entry) {
+             return !entry.second.session->drain(which);
+           }) == 0;
+  }
   void set_tls_context(std::shared_ptr<const tls::Context> tls) {
     const std::lock_guard lock(mutex_);
     tls_context_ = std::move(tls);
