@@ -8,7 +8,7 @@ x-node: &node
     context: ../..
     dockerfile: scripts/deploy/Dockerfile
   restart: unless-stopped
-  # With SQL, a node may need 45 s to stop.
+  # With SQL, a node may need 55 s to stop.
   stop_grace_period: 60s
   environment:
     SESHAT_NODE_CLIENT_ADDR: 0.0.0.0:6379

@@ -165,7 +165,8 @@ def test_tls_sql_backups_and_a_restore(cluster):
     cluster.api(f"{CORE}/persistentvolumeclaims", "POST", {"metadata": {"name": "backups"}, "spec": claim})
     cluster.run("kubectl create secret generic rclone --from-literal RCLONE_CONFIG_DISK_TYPE=local")
     url, redis_cli = "rclone://disk//backups/kv", "redis-cli --tls --cacert /etc/seshat-clients/ca.crt"
-    helm(cluster, f"replicas=4,sql.enabled=true,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
+    cluster.run("kubectl create secret generic superuser --from-literal=password=for-the-owner")
+    helm(cluster, f"replicas=4,sql.enabled=true,sql.superuserSecret=superuser,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
     helm(cluster, "replicas=3")
     await_nodes(cluster, 3)
     cluster.pod("seshat-1").exec(f"export PGPASSWORD=for-the-shop; seshat sql user shop {CONFIG}; {redis_cli} SET key value\n"
@@ -181,3 +182,4 @@ def test_tls_sql_backups_and_a_restore(cluster):
     restart_all(cluster)
     await_nodes(cluster, 3)
     assert cluster.pod("seshat-2").exec(f"{redis_cli} GET key; PGPASSWORD=for-the-shop psql -h seshat.db.svc -U shop -Atc 'TABLE t'") == "value\n42\n"
+    assert cluster.pod("seshat-2").exec("PGPASSWORD=for-the-owner psql -h seshat-sql.db.svc -U postgres -d shop -Atc 'TABLE t'") == "42\n"

@@ -39,6 +39,12 @@ sql:
   enabled: false
   # The size of /dev/shm. It counts toward the memory limit.
   sharedMemory: 256Mi
+  # A Secret whose key `password` is the password of the superuser postgres. Default: there is no superuser.
+  superuserSecret: ""
+  # The Service NAME-sql.
+  service:
+    type: ClusterIP
+    annotations: {}
 
 # Further settings of seshat.toml.example, such as `log.format: json`. They override those of the chart.
 # On the command line, write --set 'settings.log\.format=json'.

@@ -93,6 +93,10 @@ env:
   - name: {{ $name }}
     valueFrom: {secretKeyRef: {name: {{ include "seshat.secret" $ }}, key: {{ $key }}}}
   {{- end }}
+  {{- with .Values.sql.superuserSecret }}
+  - name: SESHAT_SQL_ADMIN_PASSWORD
+    valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: password}}
+  {{- end }}
   - name: SESHAT_NODE_ZONE
     valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
 volumeMounts:

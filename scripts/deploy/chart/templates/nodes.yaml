@@ -16,7 +16,7 @@ spec:
         serves-clients: {{ not .Values.maintenance | quote }}
       annotations: {{ merge (dict "checksum/settings" (include "seshat.settings" . | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
-      # With SQL, a node may need 45 s to stop.
+      # With SQL, a node may need 55 s to stop.
       terminationGracePeriodSeconds: 60
       priorityClassName: {{ .Values.priorityClassName | quote }}
       {{- $nodes := dict "matchLabels" (include "seshat.selector" . | fromYaml) }}

@@ -12,8 +12,24 @@ spec:
   ports:
     - {name: redis, port: 6379}
     {{- if .Values.sql.enabled }}
-    - {name: sql, port: 5432}
+    - {name: sql, port: 5432}  # for clients from before the next Service existed
     {{- end }}
+{{- if .Values.sql.enabled }}
+---
+# For SQL clients. Each node that is ready passes them on to the primary.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "seshat.name" . }}-sql
+  labels: {{- include "seshat.labels" . | nindent 4 }}
+  annotations: {{ toJson (dig "service" "annotations" dict .Values.sql) }}
+spec:
+  type: {{ dig "service" "type" "ClusterIP" .Values.sql }}
+  selector: {{- include "seshat.selector" . | nindent 4 }}
+    serves-clients: "true"
+  ports:
+    - {name: sql, port: 5432}
+{{- end }}
 ---
 # Gives each node a name. Nodes need the names before they are ready.
 apiVersion: v1
