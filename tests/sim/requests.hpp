@@ -45,6 +45,12 @@ class WatchedStore final : public tests::FakeStore {
   }
 
   // ---- unchanged
+  [[nodiscard]] Index known_commit_index(GroupId group) const override {
+    return node_.known_commit_index(group);
+  }
+  [[nodiscard]] std::uint64_t write_channel(GroupId group) const override {
+    return node_.write_channel(group);
+  }
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     node_.propose_multi_shard(operation, waited_ms, waiter);
@@ -142,6 +148,12 @@ class WatchedStore final : public tests::FakeStore {
       return waiter.client_follows_redirects();
     }
     [[nodiscard]] bool must_be_forwarded() const override { return waiter.must_be_forwarded(); }
+    [[nodiscard]] bool waits_for_outcome() const override { return waiter.waits_for_outcome(); }
+    [[nodiscard]] std::uint64_t previous_forwarded_write_id() const override {
+      return waiter.previous_forwarded_write_id();
+    }
+    [[nodiscard]] std::uint64_t connection_id() const override { return waiter.connection_id(); }
+    [[nodiscard]] bool try_read_on_leader() override { return heard = waiter.try_read_on_leader(); }
     const NodeWatch& watch;
     NodeWatch::Asked asked;
     WriteTicket mark = {};  // of a write
