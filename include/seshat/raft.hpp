@@ -1897,9 +1897,10 @@ inline Proposed Raft::change_members(std::uint64_t, std::vector<NodeId> voters,
   if (leadership_transfer_) return {ProposeStatus::kTransferring, {}, {}};
   if (is_log_memory_full()) return {ProposeStatus::kLogFull, {}, {}};
   // Allow one change at a time, and only after an entry of this term has committed. Until then, an
-  // earlier leader's change that is missing from our log could still commit.
+  // earlier leader's change that is missing from our log could still commit. A leader whose
+  // removal has committed must step down, because a sole voter no longer respects its lease.
   if (commit_index_ < std::max(term_start_index_, configuration_index()) ||
-      current_config.is_joint()) {
+      current_config.is_joint() || !is_voter()) {
     return {ProposeStatus::kChanging, {}, {}};
   }
   Configuration new_config{std::move(voters), {}, std::move(learners)};

@@ -228,6 +228,20 @@ TEST_CASE("no change before an entry of this term has committed (class 6, openra
   CHECK(change() == ProposeStatus::kAccepted);
 }
 
+TEST_CASE("a leader whose removal has committed begins no further change (thesis 4.2.2)",
+          "[raft][members]") {
+  Solo leader = solo_leader();
+  REQUIRE(leader.raft.change_members(leader.now, ids({2}), {}).status == ProposeStatus::kAccepted);
+  leader.sync();
+  leader.ack(2, 2);
+  leader.sync();
+  leader.ack(2, 3);
+  REQUIRE(leader.raft.commit_index() == Index{3});
+  CHECK(leader.raft.change_members(leader.now, ids({1, 2}), {}).status == ProposeStatus::kChanging);
+  leader.drain();
+  CHECK_FALSE(leader.raft.has_lease(leader.now));
+}
+
 TEST_CASE("one change at a time", "[raft][members]") {
   Solo leader = solo_leader();
   const auto add = [&](std::uint64_t learner) {
