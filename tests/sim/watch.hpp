@@ -338,6 +338,7 @@ inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation o
   if (index == Index{}) return nullptr;
   check_clock();
   operation.time_ms = node_->store().expiry_check_times(group, false).leader_time_ms;
+  operation.origin = {};  // of an earlier attempt, which was forwarded
   const raft::Payload data = raft(group).log().at(index).data;
   if (data && !is_set_or_delete(operation.type)) {
     operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;
