@@ -292,10 +292,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void apply_live_settings();
   // Lets the cluster's notify-keyspace-events override this node's. Returns whether they differed.
   bool adopt_key_event_setting() {
-    const std::optional<std::string> letters = key_event_setting_.take_value();
-    if (!letters || *letters == live_config_.client.notify_keyspace_events) return false;
-    live_config_.client.notify_keyspace_events = *letters;
-    return true;
+    return key_event_setting_.update(live_config_.client.notify_keyspace_events);
   }
   // Loads the users of client.acl_file. This blocks the event loop, but the file is short.
   [[nodiscard]] Result<void> load_acl_file_users() {

@@ -34,11 +34,14 @@ class KeyEventSetting {
  public:
   explicit KeyEventSetting(ServerControl& server) : server_(server) {}
 
-  // Returns the value that this node must use, or nullopt if it can keep its own.
-  [[nodiscard]] std::optional<std::string> take_value() {
-    if (finished_count_ < change_count_) return wanted_letters_;
-    const std::optional<std::string> earlier = std::exchange(earlier_letters_, {});
-    return applied_letters_ ? applied_letters_ : earlier;
+  // Sets this node's `letters` to the value that it must use. Returns whether that has changed them.
+  bool update(std::string& letters) {
+    std::optional<std::string> value = wanted_letters_;
+    if (finished_count_ >= change_count_) {
+      value = applied_letters_ ? applied_letters_ : earlier_letters_;
+      earlier_letters_.reset();
+    }
+    return value && std::exchange(letters, *value) != *value;
   }
   // The node returns to `current_letters` if the change is given up, and the cluster has no value.
   void change(std::string_view current_letters, std::string_view letters) {
