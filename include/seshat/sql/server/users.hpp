@@ -153,7 +153,7 @@ inline Result<std::string> RoleAdministration::make_administrator(const std::str
           std::string(postgres::kHasAdministratorSql) + R"sql( THEN
       UPDATE pg_authid SET rolcreaterole = false, rolcanlogin = rolcanlogin AND oid IN )sql" +
           postgres::role_family_sql("oid IN " + std::string(postgres::kSeshatCreatedRolesQuery)) +
-          R"sql( WHERE oid >= 16384;
+          R"sql( WHERE oid >= 16384 AND NOT rolbypassrls;  -- not the operators and stand-ins
     END IF;
     -- Background workers, such as pg_cron's, use this role in users' databases.
     ALTER ROLE seshat_admin SET search_path = pg_catalog, pg_temp;
