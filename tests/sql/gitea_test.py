@@ -97,7 +97,7 @@ def site(start_cluster, folder, webhooks):
     gitea = shutil.which("gitea") or from_conda("gitea", "gitea") or pytest.skip("there is no Gitea: install micromamba")
     cluster, ports = start_cluster(3, SETTINGS), {port: free_port() for port in (3000, 5400, 6400)}
     for number, node in enumerate(cluster.nodes):
-        ports |= {6379 + number: node.port, 5432 + number: node.sql_port, 9090 + number: node.http_port}
+        ports |= {6379 + number: node.port, 5432 + number: node.sql_port, 9091 + number: node.http_port}
     with_ports = lambda text: re.sub(r"\b\d{4}\b", lambda port: str(ports[int(port[0])]), text)  # noqa: E731
     *proxy, settings = PROXY.split()
     (folder / "haproxy.cfg").write_text(with_ports((ROOT / settings).read_text()))
