@@ -99,7 +99,7 @@ def test_schema_tools(start_cluster):
                   "drizzle-kit@1.0.0-rc.6", "drizzle-orm@1.0.0-rc.6", "@mikro-orm/core@6.6.17", "@mikro-orm/postgresql@6.6.17")  # fmt: skip
     (tools / "schema.ts").write_text('import {pgTable, integer} from "drizzle-orm/pg-core"; export const t = pgTable("t", {id: integer()});')
     env = {**os.environ, "PGHOST": HOST, "PGPORT": str(node.sql_port), "PGUSER": "app", "PGDATABASE": "app", "NODE_PATH": str(tools / "node_modules")}
-    for flags in [], ["--schemaFilters=public"]:
+    for flags in [], ["--schemaFilter=public"]:
         output_of(tools / "node_modules/.bin/drizzle-kit", "push", "--dialect=postgresql", f"--schema={tools}/schema.ts",
                   f"--url=postgresql://app@{HOST}:{node.sql_port}/app", *flags, env=env)  # fmt: skip
         node.sql("TABLE t")

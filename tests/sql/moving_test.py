@@ -49,25 +49,25 @@ def old_server(folder):
         run(*control, "stop", "-m", "immediate", **how)
 
 
-def follow(script, old, node, programs):
+def follow(script, old, node):
     sides = f"export OLD='{old}' NEW='host={HOST} port={node.sql_port} user=postgres' SESHAT_ADDR={HOST}:{node.port}"
     script = f'seshat() {{ {SESHAT} "$@"; }}\n' + re.sub("^export .*", sides, script, flags=re.M)
-    run("bash", "-exo", "pipefail", "-c", script, cwd=node.disk, env={"PATH": f"{programs}:{os.environ['PATH']}", "PGPASSWORD": PASSWORD})
+    run("bash", "-exo", "pipefail", "-c", script, cwd=node.disk, env={"PATH": f"{postgres_dir()}:{os.environ['PATH']}", "PGPASSWORD": PASSWORD})
     same(node.sql("SELECT who, length(secret) FROM t", user="web", dbname="shop", password=PASSWORD), [("web", 3)])
     same(node.sql("INSERT INTO t DEFAULT VALUES RETURNING id > 2", user="shop", dbname="shop", password=PASSWORD), [(True,)])
 
 
 @pytest.mark.waits
 def test_moving_in(start_cluster, old_server):
-    follow("".join(MOVE_IN), old_server, start_cluster(1, WITH_ADMIN).primary(), postgres_dir())
+    follow("".join(MOVE_IN), old_server, start_cluster(1, WITH_ADMIN).primary())
 
 
 @pytest.mark.long
 def test_new_major_version(start_cluster, old_server):
     programs = Path(from_conda("postgresql=17", "postgres") or pytest.skip("there is no PostgreSQL 17: install micromamba")).parent
     old, new = start_cluster(1, WITH_ADMIN).primary(), start_cluster(1, {**WITH_ADMIN, "sql.postgres_dir": str(programs)}).primary()
-    follow("".join(MOVE_IN), old_server, old, postgres_dir())
+    follow("".join(MOVE_IN), old_server, old)
     old.redis("SET", "key", "value")
     script = "".join([*MOVE_IN, COPY_KEYS]).replace("old-kv:6379", f"{HOST}:{old.port}")
-    follow(script, f"host={HOST} port={old.sql_port} user=postgres", new, programs)
+    follow(script, f"host={HOST} port={old.sql_port} user=postgres", new)
     same((new.own("version")[:3], new.redis("GET", "key")), ("17.", b"value"))
