@@ -140,22 +140,24 @@ class SessionWatchdog {
   // - The session has more than max_locks_per_transaction locks.
   // - Over all sessions of the same user:
   //   2 * (advisory locks) + (other locks of idle sessions) > size of the lock table.
+  // On a replica, advisory locks are left to free_locks_for_replay(), which also bans their user.
   static constexpr std::string_view kLockHoardersQuery = R"sql(
     SELECT pid FROM (
       SELECT pid, count(*) AS own,
-        sum(sum(CASE WHEN locktype = 'advisory' THEN 2 WHEN state <> 'active'
+        sum(sum(CASE WHEN locktype = 'advisory' THEN 2 * (NOT pg_is_in_recovery())::int WHEN state <> 'active'
           AND state_change < statement_timestamp() - interval '2 s' THEN 1 END)) OVER (PARTITION BY usesysid) AS weight
       FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY pid, usesysid) AS held,
       int8(current_setting('max_locks_per_transaction')) AS share
     WHERE own > share AND weight > share * current_setting('max_connections')::int)sql";
   // If the lock table is over 75% full, selects one row for each user who holds locks. A row has
   // the user's oid and name, and whether the user's advisory locks fill over half of the table.
+  // In that case, the user always has a row.
   static constexpr std::string_view kUserLockUsageQuery = R"sql(
 SELECT usesysid, pg_get_userbyid(usesysid), advisory > 0.5 * size FROM (
   SELECT usesysid, count(*) FILTER (WHERE locktype = 'advisory') AS advisory, sum(count(*)) OVER () AS total
   FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid) GROUP BY usesysid) AS held,
   int8(current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) AS size
-WHERE total > 0.75 * size)sql";
+WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   // Selects a replica's sessions that hold more than max_locks_per_transaction locks. Selects none
   // unless the lock table is over 75% full.
   static constexpr std::string_view kReplicaLockHoardersQuery = R"sql(
