@@ -148,7 +148,7 @@ def test_recovery_of_a_node_that_is_behind(start_cluster):
     done(seshat("recover", "--data-dir", survivor.data, "--yes"))
     survivor.command.append("--sql.enabled=false")
     require(lambda started=survivor.start(): started.page("/ready"), "the node serves its keys")
-    contains(refused(survivor.seshat("backup", backup)), "--without-sql")
+    contains(survivor.seshat("backup", backup.with_name("keys")).stderr, "lacks the SQL database")
     survivor.stop()
     survivor.command.pop()
     survivor.start()

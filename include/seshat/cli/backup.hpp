@@ -251,6 +251,9 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   const bool is_rdb = location.ends_with(".rdb");
   const bool has_sql = field_as_text(begin_outcome.reply, "sql") == "yes";
   backup::Writer writer({}, write_to_file);
+  if (field_as_text(begin_outcome.reply, "unused-sql") == "yes" && !options.omits_sql)
+    err << "seshat: this backup lacks the SQL database, because no node has sql.enabled. If that "
+           "is intended, add --without-sql, or delete the folder sql in each data directory\n";
   if (has_sql && is_rdb) {
     err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
            "end in .rdb\n";

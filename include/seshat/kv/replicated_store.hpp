@@ -225,6 +225,8 @@ class ReplicatedStore {
 
   // Returns whether the cluster also has an SQL database, which needs a backup of its own.
   [[nodiscard]] virtual bool has_sql() const = 0;
+  // Returns whether this node still has the files of an SQL database that is turned off.
+  [[nodiscard]] virtual bool has_unused_sql_files() const { return false; }
 };
 
 }  // namespace seshat

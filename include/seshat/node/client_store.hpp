@@ -8,6 +8,8 @@
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
+#include <unistd.h>
+
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
@@ -346,6 +348,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       return environment_.snapshot_exchange.snapshot_all_groups(send_reply);
     if (request.action == AdminAction::kCompact) return compact_storage(send_reply);
     environment_.local_member.route_admin_request(request, std::move(send_reply));
+  }
+  [[nodiscard]] bool has_unused_sql_files() const override {
+    return !has_sql() && ::access((environment_.config.node.data_dir + "/sql").c_str(), F_OK) == 0;
   }
   [[nodiscard]] bool has_sql() const override {
     if (environment_.local_member.is_sql_turned_off()) return false;

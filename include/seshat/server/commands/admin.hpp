@@ -450,11 +450,12 @@ inline void reply_backup_syntax_error(const LocalCall& call) {
 
 // Writes a backup's metadata as a RESP map.
 inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
-                              bool has_sql_database = false) {
+                              bool has_sql_database, bool has_unused_sql_files) {
   reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql_database ? 1 : 0) +
-            (info.has_databases_above_15 ? 1 : 0));
+            (has_unused_sql_files ? 1 : 0) + (info.has_databases_above_15 ? 1 : 0));
   if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
   if (has_sql_database) detail::write_boolean_field(reply, "sql", true);
+  if (has_unused_sql_files) detail::write_boolean_field(reply, "unused-sql", true);
   reply.field("cluster", info.cluster_id);
   reply.field("index", info.last_included_index);
   reply.field("term", info.last_included_term);

@@ -87,7 +87,8 @@ class BackupSession {
             reply,
             [this, &reply](const backup::BackupInfo& info) {
               resp::Writer writer = reply.writer();
-              admin_commands::write_backup_info(info, writer, store_.has_sql());
+              admin_commands::write_backup_info(info, writer, store_.has_sql(),
+                                                store_.has_unused_sql_files());
             },
             on_done);
       case admin_commands::BackupSubcommand::kRead:
