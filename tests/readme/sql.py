@@ -83,7 +83,7 @@ def create_users(reader):
     reader.type(f"{PSQL} -U app", env=app, keys="SELECT name FROM users;", prints="^ Ann$")
     shop = password_in(reader.type("./seshat sql user shop", prints="password: "))
     read_key = f"{PSQL} -U shop -Atc \"SELECT seshat.get('greeting')\""
-    reader.run(read_key, env=shop, exit_code=1, prints="permission denied")
+    reader.run(read_key, env=shop, exit_code=1, prints='schema "seshat" does not exist')
     reader.type("./seshat sql keys shop on")
     reader.run(read_key, env=shop, prints=r"\Ahello$")
     reader.type("./seshat sql reader", prints="password: ")
