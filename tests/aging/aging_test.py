@@ -145,6 +145,7 @@ def test_a_snapshot_does_not_stop_compactions_on_a_small_disk():
         assert eventually(lambda: not os.listdir(node.data / "snapshots")) and client(("SET", "k", 1)) == [OK]
 
 
+@pytest.mark.long
 @needs_disks
 def test_short_aging():
     age(2, Form(seconds=6, disk_mb=400, reserve_mb=160, usable=0.3, is_long=False))

@@ -122,6 +122,7 @@ def test_builds_with_pkg_config(prefix, build):
         check_program(build / name)
 
 
+@pytest.mark.long
 def test_builds_with_cmake(prefix, build):
     run("cmake", "-S", EXAMPLES, "-B", build, f"-DCMAKE_PREFIX_PATH={prefix}", f"-DCMAKE_CXX_COMPILER={CXX[-1]}",
         f"-DCMAKE_CXX_FLAGS={shlex.join(FLAGS[1:])}")
@@ -142,6 +143,7 @@ def test_fetch_content_gives_the_core(build):
     run(build / "out/my_program")
 
 
+@pytest.mark.long
 def test_exported_parts_compile(build):
     """Each part in a folder of its own, with the flags that `make export` prints."""
 
