@@ -25,6 +25,7 @@ def follow(text, folder, report):
         create_users(reader)
         choose_other_ports(reader)
         require_tls(reader)
+        use_the_administrator(reader)
 
 
 def try_one_node(reader):
@@ -119,3 +120,10 @@ def require_tls(reader):
     reader.run(f"{PSQL} -Atc 'SHOW work_mem'", env={"PGSSLMODE": "verify-full", "PGSSLROOTCERT": "ca.crt"},
                prints=r"\A16MB$", repeat=True)  # fmt: skip
     reader.run(PSQL, env={"PGSSLMODE": "disable"}, exit_code=2, prints="only connections with TLS")
+
+
+def use_the_administrator(reader):
+    reader.close_terminals()
+    reader.run("rm seshat.toml")
+    reader.start("SESHAT_SQL_ADMIN_PASSWORD=")
+    reader.type(f"{PSQL} -U postgres", keys="SHOW is_superuser;", env={"PGPASSWORD": "change-me"}, prints=r"^ on$", repeat=True)
