@@ -91,6 +91,8 @@ def create_users(reader):
     operator = password_in(reader.type("./seshat sql operator", prints="password: "))
     reader.type("pg_dumpall", env=operator, prints="^COPY public.users")
     reader.type("vacuumdb", env=operator, prints='database "shop"')
+    restore = reader.page.take("pg_restore --no-comments")
+    reader.run(f"pg_dump -h 127.0.0.1 -U ops -Fc -T '*' app | {restore} -h 127.0.0.1 -U ops -d app", env=operator)  # with the owner's rights
     reader.type("./seshat sql group")
     reader.type("./seshat sql member")
     reader.type("./seshat sql users", prints="^report +reader .* staff ")
