@@ -69,7 +69,7 @@ class ClusterMetadataWriter {
       sql_replica_->bootstrap_as_sole_voter();
   }
 
-  // Returns whether a majority of the members runs without sql.enabled, and none is known to have it.
+  // Returns whether this node reaches a majority, and all those members run without sql.enabled.
   [[nodiscard]] bool is_sql_turned_off() const {
     const auto& map = environment_.placement.shard_map();
     if (environment_.config.sql.enabled || !map) return false;

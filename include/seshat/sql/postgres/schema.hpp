@@ -260,7 +260,7 @@ inline constexpr std::string_view kSeshatCreatedRolesQuery =
     "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
     "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
 
-// Subquery for who has created which role. Since PostgreSQL 16, the bootstrap superuser (oid 10)
+// Subquery for the creator of each role. Since PostgreSQL 16, the bootstrap superuser (oid 10)
 // grants a creator the ADMIN option and nothing else. Roles that a superuser creates have no row.
 inline constexpr std::string_view kCreatorsQuery =
     "(SELECT member AS creator, roleid FROM pg_auth_members m WHERE admin_option AND grantor = 10 "

@@ -78,7 +78,7 @@ class SessionRegistry {
     for (const auto& [id, running_session] : running_sessions_)
       running_session.session->close_if_stale(status);
   }
-  // Calls Session::drain() on all sessions. Returns whether none is left to wait for.
+  // Calls Session::drain() on all sessions. Returns true if all of them allow the stop.
   [[nodiscard]] bool drain(Session::Drain which) {
     const std::lock_guard lock(mutex_);
     return std::ranges::count_if(running_sessions_, [which](const auto& entry) {
