@@ -245,6 +245,19 @@ def test_hung_primary(start_cluster):
 
 
 @pytest.mark.long
+def test_hung_and_overloaded_primary(start_cluster):
+    """busy sessions delay the replacement of a hung postmaster, but do not prevent it"""
+    cluster = start_cluster(3)
+    primary, others = cluster.await_healthy(), cluster.replicas()
+    sessions = os.cpu_count() + 1
+    for _ in range(sessions):
+        threading.Thread(target=primary.try_sql, args=["DO 'BEGIN WHILE clock_timestamp() < now() + ''90 s'' LOOP END LOOP; END'"]).start()
+    require(lambda: len(primary.superuser("SELECT 1 FROM pg_stat_activity WHERE query LIKE 'DO ''BEGIN WHILE%'")) == sessions, "all are busy")
+    with paused([primary.postmaster()]):
+        require(lambda: any(node.page("/sql") == "ready, primary\n" for node in others), "another node takes over", 75)
+
+
+@pytest.mark.long
 def test_low_disk_and_a_dead_node(start_cluster):
     """SQL is read-only while each commit would need the one disk that is low"""
     cluster = start_cluster(3, {"limits.min_free_disk_mb": 400}, disk_mb=1000)

@@ -33,10 +33,15 @@ class HealthProbe {
   // How long PostgreSQL may fail or hang before the node reports SQL as unavailable.
   static constexpr std::uint64_t kHangTimeoutMs = 6'000;
 
+  // The same while PostgreSQL is overloaded. Its processes then hold internal locks while they wait
+  // for a core, which can starve a login. The same load would overload the next primary.
+  static constexpr std::uint64_t kOverloadedHangTimeoutMs = 60'000;
+
   // For how long and why the health probe has been failing.
   struct FailureStatus {
     std::uint64_t duration_ms = 0;
     std::string reason = {};
+    std::uint64_t timeout_ms = kHangTimeoutMs;  // for how long it may fail
   };
 
   // Tracks how long one step of the probe (connecting or committing) has waited for the server.
@@ -100,6 +105,16 @@ class HealthProbe {
     }
   }
 
+  // Returns whether a probe has been waiting for longer than kProbeInterval.
+  [[nodiscard]] bool is_late() {
+    const std::lock_guard lock(mutex_);
+    const std::uint64_t now_ms = clock_.now_ms();
+    return std::max(connect_timer_.waited_ms(now_ms), commit_timer_.waited_ms(now_ms)) >
+           std::uint64_t{kProbeInterval.count()};
+  }
+  // Records that PostgreSQL has just answered on an open connection, and is overloaded.
+  void record_overload() { overloaded_until_ms_ = clock_.now_ms() + kHangTimeoutMs; }
+
   // Returns for how long and why the probe has been failing. Call it often. `raft_log_wal_end` is
   // the position up to which the Raft log has the WAL.
   [[nodiscard]] FailureStatus poll_failure_status(sql::Lsn raft_log_wal_end) {
@@ -110,7 +125,8 @@ class HealthProbe {
     const HangTimer& longest_timer =
         connect_timer_.waited_ms(now_ms) > commit_timer_.waited_ms(now_ms) ? connect_timer_
                                                                            : commit_timer_;
-    return {longest_timer.waited_ms(now_ms), longest_timer.reason};
+    return {longest_timer.waited_ms(now_ms), longest_timer.reason,
+            now_ms < overloaded_until_ms_ ? kOverloadedHangTimeoutMs : kHangTimeoutMs};
   }
 
  private:
@@ -128,6 +144,7 @@ class HealthProbe {
   const PostgresHome& home_;
   const Clock& clock_;
   std::atomic<bool> is_lock_table_full_{false};
+  std::atomic<std::uint64_t> overloaded_until_ms_{0};
   std::mutex mutex_;  // guards the members below
   HangTimer connect_timer_;
   HangTimer commit_timer_;

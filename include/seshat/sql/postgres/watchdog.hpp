@@ -102,6 +102,15 @@ class SessionWatchdog {
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
   }
 
+  // Returns whether more sessions want to compute than the machine has cores.
+  [[nodiscard]] bool is_overloaded() {
+    const std::lock_guard lock(mutex_);
+    const auto rows = run_query(
+        "SELECT WHERE pg_stat_clear_snapshot() IS NULL; SELECT pid FROM pg_stat_get_activity(NULL) "
+        "WHERE backend_type = 'client backend' AND state = 'active' AND wait_event IS NULL");
+    return rows && rows->size() > std::thread::hardware_concurrency();
+  }
+
   // Returns whether `role` is banned from this node's PostgreSQL replica. It does not block.
   [[nodiscard]] bool is_role_banned(const std::string& role) const {
     const std::lock_guard lock(bans_mutex_);

@@ -297,10 +297,11 @@ inline void Service::start_periodic_threads() {
             session_watchdog_.free_locks_for_replay();
           session_watchdog_.end_offending_sessions(false);
         }
-        if (status->primary_services &&
-            session_watchdog_.end_offending_sessions(
-                status->primary_services->health_probe.take_lock_table_full_flag()))
-          status->primary_services->health_probe.restart_hang_timers();
+        if (!status->primary_services) return;
+        postgres::HealthProbe& probe = status->primary_services->health_probe;
+        if (probe.is_late() && session_watchdog_.is_overloaded()) probe.record_overload();
+        if (session_watchdog_.end_offending_sessions(probe.take_lock_table_full_flag()))
+          probe.restart_hang_timers();
       });
   if (environment_.config.sql.archive_dir.empty()) return;
   periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kArchiveInterval,
@@ -467,7 +468,7 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
                        status.group_view.wal_metadata.end_lsn)
                  : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
                                                         "it or its disk does not answer"};
-  if (failure_status.duration_ms < postgres::HealthProbe::kHangTimeoutMs) return;
+  if (failure_status.duration_ms < failure_status.timeout_ms) return;
   own_report.problem = "PostgreSQL does not serve: " + failure_status.reason;
   own_report.admits_clients = own_report.can_lead = own_report.is_caught_up = false;
   const NodeId successor = reports.best_next_leader(status.group_view, false, now_ms);
