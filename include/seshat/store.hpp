@@ -26,7 +26,7 @@
 //
 // Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
 // with the log's new start. Once that record is durable, the entries before the new start are
-// deleted (store/compaction.hpp). In any other order, a power failure could lose both an entry and
+// deleted (store/compaction/filters.hpp). In any other order, a power failure could lose both an entry and
 // the changes that the entry made.
 //
 // Snapshots: a received snapshot is loaded into a new column family (a DataGeneration), while the
@@ -90,7 +90,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/store/cache_limits.hpp"
-#include "seshat/store/compactor.hpp"
+#include "seshat/store/compaction/compactor.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"

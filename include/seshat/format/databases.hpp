@@ -8,7 +8,7 @@
 //   initial storage number    0   1   2  ...  15    2^31 + 16   2^31 + 17   ...
 //
 // FLUSHDB empties a database by giving it a new storage number. New numbers count up from 16, and
-// are never reused (store/compaction.hpp). SWAPDB exchanges the numbers of two databases.
+// are never reused (store/compaction/filters.hpp). SWAPDB exchanges the numbers of two databases.
 //
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_DATABASES_HPP

@@ -28,7 +28,7 @@
 //
 // Databases: AppliedState maps each database to the storage number in its row keys. FLUSHDB,
 //            FLUSHALL and SWAPDB therefore change only AppliedState. After a flush, the rows with
-//            the old number are unreachable, and compactions remove them (store/compaction.hpp).
+//            the old number are unreachable, and compactions remove them (store/compaction/filters.hpp).
 //            Database 0 has the number 0 until it is flushed or swapped. Rows with number 0 keep
 //            the shorter format of the releases that had only one database.
 //

@@ -43,10 +43,10 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
-#include "seshat/store/compaction.hpp"
-#include "seshat/store/compaction_picker.hpp"
+#include "seshat/store/compaction/dead_bytes.hpp"
+#include "seshat/store/compaction/filters.hpp"
+#include "seshat/store/compaction/picker.hpp"
 #include "seshat/store/data_dir.hpp"
-#include "seshat/store/dead_bytes.hpp"
 #include "seshat/store/disk_space.hpp"
 #include "seshat/store/file_cache.hpp"
 #include "seshat/store/generation.hpp"
@@ -524,7 +524,7 @@ StoreDatabase::list_column_family_descriptors() {
 
 // Returns the entry of column_families_by_group_ for `id`, and creates it if needed. Each group has
 // its own compaction filters. The filters recognize the rows of an emptied Redis database by an
-// internal database number (store/compaction.hpp), and each group assigns these numbers separately.
+// internal database number (store/compaction/filters.hpp), and each group assigns these numbers separately.
 // So with a shared filter, a FLUSHDB in one group could drop live rows of another group.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_column_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = column_families_by_group_.at(id.value);

@@ -19,7 +19,7 @@
 
 #include "seshat/base/process.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/store/compaction.hpp"
+#include "seshat/store/compaction/filters.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"

@@ -13,7 +13,7 @@
 //
 // The base is the last entry that log compaction has deleted. Entries up to the base are ignored
 // even if they are still on disk. So compacting the log only writes a new base record, and
-// store/compaction.hpp frees the space later. The record includes the base's term, because Raft
+// store/compaction/filters.hpp frees the space later. The record includes the base's term, because Raft
 // needs the term of the last entry even if the log is empty after a snapshot.
 //
 // Threads: one thread writes, with append(), compact_through() and reset_to_snapshot(). Any thread
@@ -44,7 +44,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/raft_types.hpp"
-#include "seshat/store/compaction.hpp"
+#include "seshat/store/compaction/filters.hpp"
 
 namespace seshat::store_detail {
 

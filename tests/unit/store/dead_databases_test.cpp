@@ -1,5 +1,5 @@
 // Which rows a compaction may remove, and when.
-#include "seshat/store/compaction.hpp"
+#include "seshat/store/compaction/filters.hpp"
 
 #include <rocksdb/db.h>
 #include <rocksdb/iterator.h>

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
+// seshat/store/compaction/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
 //
 // A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
 // database. Counting tombstones is not enough, because the row that a tombstone deletes may have
@@ -15,8 +15,8 @@
 // block compress very differently.
 //
 // Threads: any. estimate_dead_bytes() blocks on the disk.
-#ifndef SESHAT_STORE_DEAD_BYTES_HPP
-#define SESHAT_STORE_DEAD_BYTES_HPP
+#ifndef SESHAT_STORE_COMPACTION_DEAD_BYTES_HPP
+#define SESHAT_STORE_COMPACTION_DEAD_BYTES_HPP
 
 #include <rocksdb/db.h>
 #include <rocksdb/table_properties.h>
@@ -34,7 +34,7 @@
 #include "seshat/base/hash.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/format/snapshot_rows.hpp"
-#include "seshat/store/compaction.hpp"
+#include "seshat/store/compaction/filters.hpp"
 
 namespace seshat {
 
@@ -199,4 +199,4 @@ struct DeadBytesEstimate {
 
 }  // namespace seshat
 
-#endif  // SESHAT_STORE_DEAD_BYTES_HPP
+#endif  // SESHAT_STORE_COMPACTION_DEAD_BYTES_HPP

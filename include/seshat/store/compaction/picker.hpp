@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compaction_picker.hpp - chooses compactions that fit into the free disk space.
+// seshat/store/compaction/picker.hpp - chooses compactions that fit into the free disk space.
 //
 // RocksDB's own picker may choose a compaction that does not fit. It merges all of level 0 with the
 // overlapping tables of the next level. Seshat's keys are hashed, so every table of the next level

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compaction.hpp - removes rows that nobody needs any more: deleted log entries, and
-// the rows of emptied databases. store/compactor.hpp decides when applied data is compacted.
+// seshat/store/compaction/filters.hpp - removes rows that nobody needs any more: deleted log entries, and
+// the rows of emptied databases. store/compaction/compactor.hpp decides when applied data is compacted.
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
 // (store/log.hpp). Rows before the base are ignored, so they need no tombstones. Tombstones would
@@ -27,8 +27,8 @@
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
 // Limits:     Some deleted log entries may remain on disk: up to a quarter of the memtable size,
 //             and those in the newest tables.
-#ifndef SESHAT_STORE_COMPACTION_HPP
-#define SESHAT_STORE_COMPACTION_HPP
+#ifndef SESHAT_STORE_COMPACTION_FILTERS_HPP
+#define SESHAT_STORE_COMPACTION_FILTERS_HPP
 
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
@@ -353,4 +353,4 @@ class SplitKeyPartitionerFactory final : public rocksdb::SstPartitionerFactory {
 
 }  // namespace seshat
 
-#endif  // SESHAT_STORE_COMPACTION_HPP
+#endif  // SESHAT_STORE_COMPACTION_FILTERS_HPP

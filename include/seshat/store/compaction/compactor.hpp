@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compactor.hpp - compacts the applied data of Raft groups, one step at a time.
+// seshat/store/compaction/compactor.hpp - compacts the applied data, one step at a time.
 //
-//   a level is too large, or level 0 slows down lookups ──> one step (store/compaction_picker.hpp)
-//   many bytes are dead (store/dead_bytes.hpp) ─────────┐
+//   a level is too large, or level 0 slows down lookups ──> one step (picker.hpp)
+//   many bytes are dead (dead_bytes.hpp) ───────────────┐
 //   disk space is low, and something was deleted ───────┼─> a full compaction of the group's data
 //   tombstones slow down scans ─────────────────────────┤
 //   `seshat compact` ───────────────────────────────────┘
@@ -17,8 +17,8 @@
 // Threads:    one low-priority thread inside. The owner calls start(), stop() and
 //             cancel_and_join(). A test may call run_compaction_round() instead. Any thread may
 //             call the rest.
-#ifndef SESHAT_STORE_COMPACTOR_HPP
-#define SESHAT_STORE_COMPACTOR_HPP
+#ifndef SESHAT_STORE_COMPACTION_COMPACTOR_HPP
+#define SESHAT_STORE_COMPACTION_COMPACTOR_HPP
 
 #include <rocksdb/convenience.h>
 #include <rocksdb/db.h>
@@ -41,9 +41,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/wakeup.hpp"
-#include "seshat/store/compaction_picker.hpp"
+#include "seshat/store/compaction/picker.hpp"
 #include "seshat/store/database.hpp"
-#include "seshat/store/dead_bytes.hpp"
+#include "seshat/store/compaction/dead_bytes.hpp"
 #include "seshat/store/group.hpp"
 
 namespace seshat {
@@ -389,4 +389,4 @@ class StoreCompactor {
 
 }  // namespace seshat
 
-#endif  // SESHAT_STORE_COMPACTOR_HPP
+#endif  // SESHAT_STORE_COMPACTION_COMPACTOR_HPP
