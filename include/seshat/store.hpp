@@ -411,8 +411,7 @@ class Store final : public Storage {
     if (group.kind == GroupKind::kData) apply_permit.lock();
     const Stopwatch stopwatch;
     Result<std::vector<Outcome>> outcomes =
-        group.apply_with_disk_reads(entries, awaited, key_lookup_pool_,
-                                    [&] { return write_behind_flusher_.flush_and_wait(group); });
+        group.apply_with_disk_reads(entries, awaited, key_lookup_pool_);
     apply_permit = {};
     // Shrink the caches if the changes are large. They exist in 3 copies: in the batch, the write
     // buffer and the row cache.
@@ -754,18 +753,16 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
 
 inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
                                   std::function<void(const OrderedMap&)> work) {
-  if (read_kind == DiskReadKind::kSnapshotScan) {
-    return open_point_in_time_view(id, [work = std::move(work)](const auto& snapshot_view) {
-      snapshot_view ? work(*snapshot_view) : work(AlwaysFailingMap());
-    });
-  }
   (read_kind == DiskReadKind::kFewLookups ? key_lookup_pool_ : io_pool_)
       .post([this, &group = group_by_id(id), read_kind, work = std::move(work)] {
         if (read_kind == DiskReadKind::kScan && !write_behind_flusher_.flush_and_wait(group))
           return work(AlwaysFailingMap());
         const std::shared_ptr<const DataGeneration> generation =
             group.applied_data.current_generation();
-        work(generation->blocking_disk_view());
+        const CachedColumnFamilyMap& rows = generation->blocking_disk_view();
+        if (read_kind != DiskReadKind::kSnapshotScan) return work(rows);
+        if (has_failed()) return work(AlwaysFailingMap());
+        work(SnapshotMap(generation->write_behind_buffer(), rows.rocksdb_map()));
       });
 }
 

@@ -60,6 +60,7 @@ class OrderedMap {
   // after a scan has skipped about a thousand tombstones in a row. All rows before `key` have been
   // visited. The callback returns false to stop the scan.
   using TombstoneRunCallback = std::function<bool(std::string_view key)>;
+  static constexpr std::size_t kTombstoneRunLength = 1024;
   // Scans like scan_with_skips(), but lets `on_tombstone_run` stop the scan within a long run of
   // deleted rows.
   [[nodiscard]] virtual Lookup scan_with_tombstone_callback(
@@ -124,23 +125,34 @@ struct ChangedRow {
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
 using ChangeFinder = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the underlying map as if a batch's changes were already applied. Batches use this
-// function to implement scan_with_skips().
-[[nodiscard]] inline Lookup scan_with_changes_applied(const OrderedMap& underlying,
-                                                      const ChangeFinder& find_first_change,
-                                                      std::string_view from, std::string_view to,
-                                                      const OrderedMap::ScanVisitor& visit) {
+// function to implement scan_with_skips(). For `on_tombstone_run`, see scan_with_tombstone_callback().
+[[nodiscard]] inline Lookup scan_with_changes_applied(
+    const OrderedMap& underlying, const ChangeFinder& find_first_change, std::string_view from,
+    std::string_view to, const OrderedMap::ScanVisitor& visit,
+    const OrderedMap::TombstoneRunCallback& on_tombstone_run = nullptr) {
+  std::size_t erased_run_length = 0;
   std::string next_unvisited_key(from);  // all rows before this key were visited or skipped
   bool should_continue = true;
   std::optional<ChangedRow> next_change = find_first_change(next_unvisited_key);
   const auto visit_and_advance = [&](ChangedRow row) {
     next_unvisited_key.clear();
     should_continue = !row.value || visit(row.key, *row.value, next_unvisited_key);
+    erased_run_length = row.value ? 0 : erased_run_length + 1;
+    if (on_tombstone_run && !row.value && erased_run_length % OrderedMap::kTombstoneRunLength == 0)
+      should_continue = on_tombstone_run(row.key);
     if (next_unvisited_key.empty()) next_unvisited_key.assign(row.key) += '\0';
     if (next_change && next_change->key < next_unvisited_key)
       next_change = find_first_change(next_unvisited_key);
   };
-  const Lookup lookup = underlying.scan_with_skips(
-      from, to, [&](std::string_view key, std::string_view value, std::string& skip_to) {
+  const OrderedMap::TombstoneRunCallback on_underlying_run = [&](std::string_view key) {
+    while (should_continue && next_change && next_change->key < key)
+      visit_and_advance(*next_change);
+    if (should_continue && next_unvisited_key <= key) should_continue = on_tombstone_run(key);
+    return should_continue;
+  };
+  const Lookup lookup = underlying.scan_with_tombstone_callback(
+      from, to,
+      [&](std::string_view key, std::string_view value, std::string& skip_to) {
         while (should_continue && next_change && next_change->key <= key)
           visit_and_advance(*next_change);
         if (should_continue && next_unvisited_key <= key) visit_and_advance({key, value});
@@ -149,7 +161,8 @@ using ChangeFinder = std::function<std::optional<ChangedRow>(std::string_view ke
                                           next_unvisited_key.back() == '\0';
         if (!is_next_key_adjacent) skip_to = next_unvisited_key;
         return should_continue;
-      });
+      },
+      on_tombstone_run ? on_underlying_run : nullptr);
   while (lookup == Lookup::kFound && should_continue && next_change && next_change->key < to)
     visit_and_advance(*next_change);
   return lookup;
@@ -205,8 +218,8 @@ class HashingBatch final : public Batch {
 enum class DiskReadKind : std::uint8_t {
   kFewLookups,    // a few lookups that need little memory; many such reads can run in parallel
   kManyLookups,   // any number of lookups; rows may change between two lookups
-  kScan,          // a range scan that sees the effects of all log entries applied so far
-  kSnapshotScan,  // like kScan, but all scans and lookups read from the same snapshot
+  kScan,          // one range scan; all applied changes are written to the disk first
+  kSnapshotScan,  // scans and lookups that all see the state at the start of the read
 };
 
 }  // namespace seshat

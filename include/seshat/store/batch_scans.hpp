@@ -2,7 +2,7 @@
 // seshat/store/batch_scans.hpp - range scans that see a write batch's uncommitted changes. They are
 // needed when a log entry, such as a script, runs KEYS or SCAN.
 //
-//   rows in RocksDB that the batch has not changed ─┬─> scan_with_changes_applied()
+//   earlier rows that the batch has not changed ────┬─> scan_with_changes_applied()
 //   rows that the batch has written, sorted ────────┘
 //
 // The scanner remembers empty key ranges that were slow to search, and later scans skip them.
@@ -26,7 +26,7 @@
 
 namespace seshat {
 
-// Scans the rows in RocksDB merged with a batch's uncommitted changes.
+// Scans the stored rows, merged with a batch's uncommitted changes.
 class StoreBatchScanner final : private OrderedMap {
  public:
   // Prepares scans that see `disk_rows` as if a batch's `changes` were applied to it. While this

@@ -82,11 +82,9 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
-  // `flush_earlier_batches` must write the buffered changes to RocksDB,
-  // so that range scans see them.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
-      ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches);
+      ThreadPool& reader_pool);
 
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
@@ -273,14 +271,13 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
 
 inline Result<std::vector<Outcome>> StoreGroup::apply_with_disk_reads(
     const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
-    ThreadPool& reader_pool, std::function<bool()> flush_earlier_batches) {
+    ThreadPool& reader_pool) {
   const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->nonblocking_view(),
                    batch_changes);
   std::shared_ptr<RowPrefetchState> prefetch;
   batch.enable_disk_fallback(generation->blocking_disk_view(),
                              [&] { prefetch = prefetch_rows(entries, reader_pool); });
-  batch.enable_scans(std::move(flush_earlier_batches));
   Result<std::vector<Outcome>> outcomes = machine->apply(batch, entries, {awaited_entries});
   if (prefetch != nullptr)
     prefetch->next_key_index = prefetch->keys.size();  // stop the prefetching threads

@@ -50,6 +50,8 @@ class StoreHousekeeping {
       if (read_applied_state(flushed_rows, value_buffer, applied_state) != Lookup::kFound) continue;
       if (applied_state.applied_index > Index{group.durable_applied_index})
         continue;  // not durable yet
+      if (generation->write_behind_buffer().has_snapshot_before(applied_state.applied_index))
+        continue;  // a running command may still read an emptied database
       database_.column_families_of(group.id).emptied_database_tracker->update_from_durable_state(
           applied_state);
     }

@@ -128,7 +128,7 @@ class ColumnFamilyMap final : public OrderedMap {
     rocksdb::ReadOptions options;
     options.fill_cache = false;
     options.snapshot = read_options_.snapshot;
-    if (on_tombstone_run) options.max_skippable_internal_keys = 1024;
+    if (on_tombstone_run) options.max_skippable_internal_keys = kTombstoneRunLength;
     const rocksdb::Slice upper_bound = to_slice(to);
     options.iterate_upper_bound = &upper_bound;
     const std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, column_family_));
@@ -198,6 +198,7 @@ class CachedColumnFamilyMap final : public OrderedMap {
     return rocksdb_map_.is_nonblocking() ? get_many_in_memory(keys, visit)
                                          : get_many_from_disk(keys, visit);
   }
+  [[nodiscard]] const ColumnFamilyMap& rocksdb_map() const { return rocksdb_map_; }
   // Visits the rows in [from, to) in RocksDB. The scan does not see the write-behind buffer, so the
   // store flushes that buffer first (DiskReadKind::kScan).
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
@@ -312,6 +313,46 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   return Lookup::kFound;
 }
 
+// A column family and its write-behind buffer, as they were at one moment. The map keeps the buffer's
+// rows in memory, so it is meant for one command. Only one thread may use it at a time.
+class SnapshotMap final : public OrderedMap {
+ public:
+  // Both arguments must outlive the map.
+  SnapshotMap(WriteBehindBuffer& buffer, const ColumnFamilyMap& rocksdb_map) {
+    // RocksDB's snapshot may contain a part of a running flush. The buffer still has all of it.
+    while (buffered_rows_ == nullptr) {
+      const std::uint64_t flush_count_before = buffer.flushed_batch_count();
+      rocksdb_snapshot_ = rocksdb_map.take_rocksdb_snapshot();
+      buffered_rows_ = buffer.try_take_snapshot(flush_count_before);
+    }
+    stored_rows_ = rocksdb_map.view_at_snapshot(*rocksdb_snapshot_);
+  }
+
+  [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
+    const std::optional<Lookup> lookup = buffered_rows_->get(key, value);
+    return lookup ? *lookup : stored_rows_.get(key, value);
+  }
+  [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
+                                       const ScanVisitor& visit) const override {
+    return scan_with_tombstone_callback(from, to, visit, nullptr);
+  }
+  [[nodiscard]] Lookup scan_with_tombstone_callback(
+      std::string_view from, std::string_view to, const ScanVisitor& visit,
+      const TombstoneRunCallback& on_tombstone_run) const override {
+    std::string key;
+    std::string value;
+    const auto find_change = [&](std::string_view first_key) {
+      return buffered_rows_->find_change(key.assign(first_key), to, value);
+    };
+    return scan_with_changes_applied(stored_rows_, find_change, from, to, visit, on_tombstone_run);
+  }
+
+ private:
+  std::shared_ptr<const rocksdb::Snapshot> rocksdb_snapshot_;
+  std::unique_ptr<WriteBehindBuffer::Snapshot> buffered_rows_;
+  ColumnFamilyMap stored_rows_;
+};
+
 // Collects the changes that log entries make while they are applied. commit() makes all changes
 // visible at once. Reads through the batch see its own changes.
 class StoreBatch final : public Batch {
@@ -330,17 +371,11 @@ class StoreBatch final : public Batch {
   ~StoreBatch() override { changes_.clear(); }
 
   // Makes lookups read from `disk_map` if a row is not in memory. `on_first_disk_read` is called
-  // before the first read from `disk_map`.
+  // before the first lookup in `disk_map`. Range scans fail without this call.
   void enable_disk_fallback(const CachedColumnFamilyMap& disk_map,
                             std::function<void()> on_first_disk_read) {
     disk_fallback_map_ = &disk_map;
     on_first_disk_read_ = std::move(on_first_disk_read);
-  }
-  // Enables range scans; call enable_disk_fallback() first. Each scan calls
-  // `flush_earlier_batches`. That callback must wait until RocksDB has the changes of all earlier
-  // batches. It returns false if those changes can't be written.
-  void enable_scans(std::function<bool()> flush_earlier_batches) {
-    flush_earlier_batches_ = std::move(flush_earlier_batches);
   }
 
   // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
@@ -349,7 +384,11 @@ class StoreBatch final : public Batch {
   // limit. The caller must then discard the batch.
   [[nodiscard]] bool has_aborted_lookup() const { return has_aborted_lookup_; }
   // Makes the changes visible as the state after entry `last_index`.
-  void commit(Index last_index) { write_behind_buffer_.add_batch(changes_, last_index); }
+  void commit(Index last_index) {
+    scanner_.reset();
+    scanned_rows_.reset();
+    write_behind_buffer_.add_batch(changes_, last_index);
+  }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
     const Lookup lookup = remaining_read_budget_bytes_ == 0 ? Lookup::kNotInMemory
@@ -362,8 +401,11 @@ class StoreBatch final : public Batch {
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
-    if (!flush_earlier_batches_ || !flush_earlier_batches_()) return Lookup::kFailed;
-    if (!scanner_) scanner_ = std::make_unique<StoreBatchScanner>(*disk_fallback_map_, changes_);
+    if (disk_fallback_map_ == nullptr) return Lookup::kFailed;
+    if (!scanned_rows_)
+      scanned_rows_ =
+          std::make_unique<SnapshotMap>(write_behind_buffer_, disk_fallback_map_->rocksdb_map());
+    if (!scanner_) scanner_ = std::make_unique<StoreBatchScanner>(*scanned_rows_, changes_);
     return scanner_->scan(from, to, visit);
   }
   void put(std::string_view key, std::string_view value) override {
@@ -396,7 +438,7 @@ class StoreBatch final : public Batch {
   const CachedColumnFamilyMap* disk_fallback_map_ = nullptr;
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
-  std::function<bool()> flush_earlier_batches_;
+  mutable std::unique_ptr<SnapshotMap> scanned_rows_;   // the state before this batch
   mutable std::unique_ptr<StoreBatchScanner> scanner_;  // created by the first scan
   // How many more bytes may be read. At 0, lookups return kNotInMemory.
   mutable std::uint64_t remaining_read_budget_bytes_;

@@ -11,15 +11,22 @@
 // - Frequently used rows are found with one hash lookup.
 // - A sorted batch is several times faster to insert.
 //
+// A Snapshot shows the buffer as it was at one moment, in key order. It copies only the rows that
+// are overwritten while it exists. Keys are sorted only when a scan needs them.
+//
 // Threads: as stated for each function. Nothing waits for the disk.
 #ifndef SESHAT_STORE_WRITE_BUFFER_HPP
 #define SESHAT_STORE_WRITE_BUFFER_HPP
 
+#include <algorithm>
+#include <array>
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -35,6 +42,8 @@ namespace seshat {
 // The write-behind buffer: holds the changes that are applied but not yet in RocksDB.
 class WriteBehindBuffer {
  public:
+  class Snapshot;
+
   // Looks up `key` among the buffered changes. Returns nullopt if the buffer has no change for
   // `key`. The caller then reads the row cache or RocksDB. Any thread may call it.
   [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
@@ -59,6 +68,12 @@ class WriteBehindBuffer {
       results[i].lookup = get_locked(keys[i], results[i].value);
     return true;
   }
+  // Returns the buffer's current contents, or null in the case in which try_get_many() returns false.
+  // The result must not outlive the buffer. Any thread may call it.
+  [[nodiscard]] std::unique_ptr<Snapshot> try_take_snapshot(std::uint64_t expected_flush_count);
+  // Returns whether an open Snapshot may lack the changes of the log entry `index`.
+  [[nodiscard]] bool has_snapshot_before(Index index) const;
+
   // Returns how many batches were written from the buffer to RocksDB.
   [[nodiscard]] std::uint64_t flushed_batch_count() const { return flushed_batch_count_; }
   // Returns how many batches of applied changes were added to the buffer.
@@ -79,11 +94,12 @@ class WriteBehindBuffer {
     std::size_t size_bytes = active_rows_bytes_;
     for (RowTable::Row& row : changes) {
       bool was_inserted = false;
-      const RowTable::Row& stored_row = active_rows_.put_by_swapping(row, &was_inserted);
+      const RowTable::Row& stored_row = active_->rows.put_by_swapping(row, &was_inserted);
       size_bytes += RowTable::rounded_allocation_size(stored_row.size_bytes()) +
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
       // put_by_swapping() has swapped the rows, so `row` now holds the replaced contents.
       if (!was_inserted) size_bytes -= RowTable::rounded_allocation_size(row.size_bytes());
+      if (!was_inserted && !snapshots_.empty()) keep_for_snapshots(row);
     }
     active_rows_bytes_ = size_bytes;
     changes.clear();
@@ -99,55 +115,170 @@ class WriteBehindBuffer {
   // there are none, or if the previous batch is still being written. Any thread may call it.
   [[nodiscard]] std::optional<FrozenChanges> freeze_active_rows() {
     const std::lock_guard lock(mutex_);
-    if (is_flushing_frozen_rows_ || active_rows_.empty()) return std::nullopt;
-    std::swap(active_rows_, frozen_rows_);
+    if (is_flushing_frozen_rows_ || active_->rows.empty()) return std::nullopt;
+    std::swap(active_, frozen_);
     frozen_rows_bytes_ = active_rows_bytes_.exchange(0);
     is_flushing_frozen_rows_ = true;
-    return FrozenChanges{&frozen_rows_, last_applied_index_};
+    return FrozenChanges{&frozen_->rows, last_applied_index_};
   }
   // Drops the changes that freeze_active_rows() returned. Call this function, on any thread, once
   // those changes are readable in RocksDB. Their memory is reused for later changes, which saves an
   // allocation for each key. The memory is freed instead if no new changes have arrived, or if the
   // batch was much smaller than earlier ones.
   void release_frozen_rows() {
-    RowTable flushed_rows,
-        empty_active_rows;  // declared before the lock, so that they are freed after unlocking
+    // Declared before the lock, so that the tables are freed after unlocking.
+    auto flushed = std::make_shared<Table>();
+    auto empty_active = std::make_shared<Table>();
     {
       const std::lock_guard lock(mutex_);
       ++flushed_batch_count_;
-      std::swap(flushed_rows, frozen_rows_);
+      std::swap(flushed, frozen_);
       frozen_rows_bytes_ = 0;
       is_flushing_frozen_rows_ = false;
-      if (active_rows_.empty()) return std::swap(empty_active_rows, active_rows_);
+      if (active_->rows.empty()) return std::swap(empty_active, active_);
+      if (!snapshots_.empty()) return;
     }
-    flushed_rows.clear(4 * flushed_rows.size());
+    flushed->rows.clear(4 * flushed->rows.size());
+    flushed->sorted_keys.clear();
     const std::lock_guard lock(mutex_);
-    if (!is_flushing_frozen_rows_) std::swap(flushed_rows, frozen_rows_);
+    if (!is_flushing_frozen_rows_) std::swap(flushed, frozen_);
   }
 
  private:
+  struct Table {
+    RowTable rows;
+    std::mutex sorted_keys_mutex;                    // is taken before the buffer's mutex
+    std::set<std::string, std::less<>> sorted_keys;  // of the first rows; snapshots add the rest
+  };
+
+  // Copies a row that was just overwritten into the snapshots that show it. The caller holds mutex_.
+  void keep_for_snapshots(const RowTable::Row& old_row);
+
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> get_locked(std::string_view key, std::string& value) const {
     const std::uint64_t hash = RowTable::hash_of(key);
-    std::optional<bool> has_value = active_rows_.get(hash, key, value);
-    if (!has_value) has_value = frozen_rows_.get(hash, key, value);
+    std::optional<bool> has_value = active_->rows.get(hash, key, value);
+    if (!has_value) has_value = frozen_->rows.get(hash, key, value);
     if (!has_value) return std::nullopt;
     return *has_value ? Lookup::kFound : Lookup::kAbsent;
   }
 
   mutable std::mutex mutex_;  // guards the members below
-  RowTable active_rows_;
+  std::vector<Snapshot*> snapshots_;
+  std::shared_ptr<Table> active_ = std::make_shared<Table>();
   Index last_applied_index_;
-  RowTable frozen_rows_;
-  bool is_flushing_frozen_rows_ = false;  // frozen_rows_ is not in RocksDB yet
+  std::shared_ptr<Table> frozen_ = std::make_shared<Table>();
+  bool is_flushing_frozen_rows_ = false;  // frozen_ is not in RocksDB yet
   std::atomic<std::size_t> active_rows_bytes_{0};
-  // The size of `frozen_rows_`, the rows that are being written to RocksDB.
+  // The size of `frozen_`, the rows that are being written to RocksDB.
   std::atomic<std::size_t> frozen_rows_bytes_{0};
   // These counters are incremented under the lock, so a reader that sees changed rows also sees the
   // new count.
   std::atomic<std::uint64_t> flushed_batch_count_{0};
   std::atomic<std::uint64_t> applied_batch_count_{0};
 };
+
+// The contents of a WriteBehindBuffer at one moment. Only one thread may use it at a time.
+class WriteBehindBuffer::Snapshot {
+ public:
+  Snapshot(const Snapshot&) = delete;
+  Snapshot& operator=(const Snapshot&) = delete;
+  ~Snapshot() {
+    const std::lock_guard lock(buffer_.mutex_);
+    std::erase(buffer_.snapshots_, this);
+  }
+
+  // Returns the buffer's applied_batch_count() at that moment.
+  [[nodiscard]] std::uint64_t applied_batch_count() const { return applied_batch_count_; }
+
+  // Looks up `key`. Returns nullopt if the buffer had no change for it.
+  [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
+    const std::lock_guard lock(buffer_.mutex_);
+    const RowTable::Row* row = overwritten_rows_.find(key);
+    for (const Layer& layer : layers_) {
+      if (row == nullptr) row = layer.find(key);
+    }
+    if (row == nullptr) return std::nullopt;
+    value.assign(row->value());
+    return row->is_tombstone() ? Lookup::kAbsent : Lookup::kFound;
+  }
+
+  // Returns the first change in [key, end_key). The result points into `key` and `value`.
+  [[nodiscard]] std::optional<ChangedRow> find_change(std::string& key, std::string_view end_key,
+                                                      std::string& value) const {
+    for (;; key += '\0') {
+      key = std::min(first_key(layers_[0], key, end_key), first_key(layers_[1], key, end_key));
+      if (key >= end_key) return std::nullopt;
+      const std::optional<Lookup> lookup = get(key, value);
+      if (lookup == Lookup::kFound) return ChangedRow{key, value};
+      if (lookup == Lookup::kAbsent) return ChangedRow{key, std::nullopt};
+    }
+  }
+
+ private:
+  friend class WriteBehindBuffer;
+
+  // The first rows of a table. The later ones were added after the snapshot.
+  struct Layer {
+    std::shared_ptr<Table> table;
+    std::size_t row_count = table->rows.size();
+
+    [[nodiscard]] const RowTable::Row* find(std::string_view key) const {
+      const RowTable::Row* row = table->rows.find(key);
+      return row != nullptr && row < table->rows.begin() + row_count ? row : nullptr;
+    }
+  };
+
+  // The caller holds the buffer's mutex.
+  explicit Snapshot(WriteBehindBuffer& buffer) : buffer_(buffer) {
+    buffer.snapshots_.push_back(this);
+  }
+
+  // Returns the first key at or after `from` in the layer's table, or `end_key` if there is none.
+  [[nodiscard]] std::string first_key(const Layer& layer, std::string_view from,
+                                      std::string_view end_key) const {
+    const std::lock_guard lock(layer.table->sorted_keys_mutex);
+    auto& sorted_keys = layer.table->sorted_keys;
+    while (sorted_keys.size() < layer.row_count) {
+      std::unique_lock buffer_lock(buffer_.mutex_);  // for one key, because the event loop needs it
+      std::string key(layer.table->rows.begin()[sorted_keys.size()].key());
+      buffer_lock.unlock();
+      sorted_keys.insert(std::move(key));
+    }
+    const auto found = sorted_keys.lower_bound(from);
+    return found != sorted_keys.end() ? *found : std::string(end_key);
+  }
+
+  WriteBehindBuffer& buffer_;
+  const std::array<Layer, 2> layers_{{{buffer_.active_}, {buffer_.frozen_}}};  // newest first
+  const Index applied_index_ = buffer_.last_applied_index_;
+  const std::uint64_t applied_batch_count_ = buffer_.applied_batch_count_;
+  RowTable overwritten_rows_;  // guarded by the buffer's mutex
+};
+
+inline std::unique_ptr<WriteBehindBuffer::Snapshot> WriteBehindBuffer::try_take_snapshot(
+    std::uint64_t expected_flush_count) {
+  const std::lock_guard lock(mutex_);
+  if (flushed_batch_count_ != expected_flush_count) return nullptr;
+  return std::unique_ptr<Snapshot>(new Snapshot(*this));
+}
+
+inline bool WriteBehindBuffer::has_snapshot_before(Index index) const {
+  const std::lock_guard lock(mutex_);
+  return std::ranges::any_of(
+      snapshots_, [&](const Snapshot* snapshot) { return snapshot->applied_index_ < index; });
+}
+
+inline void WriteBehindBuffer::keep_for_snapshots(const RowTable::Row& old_row) {
+  for (Snapshot* snapshot : snapshots_) {
+    const Snapshot::Layer& layer = snapshot->layers_[0];
+    if (layer.table != active_ || layer.find(old_row.key()) == nullptr ||
+        snapshot->overwritten_rows_.find(old_row.key()) != nullptr)
+      continue;
+    RowTable::Row& copy = snapshot->overwritten_rows_.put(old_row.key(), old_row.value());
+    if (old_row.is_tombstone()) copy.mark_deleted();
+  }
+}
 
 }  // namespace seshat
 

@@ -787,7 +787,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
     }
     post_disk_read_result(store, scratch, call_recorder.encode_report());
   };
-  store.read_from_disk(route.group, is_scan ? DiskReadKind::kScan : read_kind,
+  store.read_from_disk(route.group, is_scan ? DiskReadKind::kSnapshotScan : read_kind,
                        std::move(read_task));
 }
 
