@@ -90,6 +90,9 @@ class BudgetedRows : public RowMap {
                                        const OrderedMap::ScanVisitor& visit) const final {
     return rows_.scan_with_skips(from, to, visit);
   }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const final {
+    return rows_.occupied_slots(storage_number);
+  }
 
  protected:
   // Returns the additional work units that a subclass charges for a lookup.

@@ -9,6 +9,7 @@
 #ifndef SESHAT_BASE_ORDERED_MAP_HPP
 #define SESHAT_BASE_ORDERED_MAP_HPP
 
+#include <bitset>
 #include <cstdint>
 #include <functional>
 #include <optional>
@@ -32,6 +33,9 @@ enum class Lookup : std::uint8_t {
   // The key is locked, or has moved to another shard (see kv/shards/access_state.hpp).
   kLockedOrMoved,
 };
+
+// One bit for each hash slot of Redis Cluster.
+using SlotBits = std::bitset<16384>;
 
 // An interface for reading key-value rows that are sorted by key, such as those in RocksDB.
 class OrderedMap {
@@ -76,6 +80,12 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
+  // Returns the slots in which a database may have keys (format/row_keys.hpp), so that a scan can skip
+  // the others. The result may include empty slots, and may differ between replicas.
+  [[nodiscard]] virtual SlotBits occupied_slots(std::uint32_t /*storage_number*/) const {
+    return ~SlotBits();
+  }
+
   // Charges CPU work to the request's budget, for example for a search within a row. The unit is
   // the time to read one byte. Returns false if the budget (base/budget.hpp) is exceeded and the
   // request must stop.
@@ -192,6 +202,9 @@ class HashingBatch final : public Batch {
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
     return batch_.scan_with_skips(from, to, visit);
+  }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    return batch_.occupied_slots(storage_number);
   }
   void put(std::string_view key, std::string_view value) override {
     changes_hash_ += fast_hash(value, fast_hash(key));

@@ -95,6 +95,8 @@ struct ValueRowKeyParts {
   std::uint32_t storage_number = 0;  // identifies the database (format/databases.hpp)
   std::uint64_t slot_and_hash = 0;   // determines the order of a database's rows
   std::string_view key;
+
+  [[nodiscard]] std::size_t slot() const { return (slot_and_hash >> 48) % kSlotCount; }
 };
 // Splits the row key of a value into its parts. Returns nullopt for any other kind of row key.
 [[nodiscard]] inline std::optional<ValueRowKeyParts> parse_value_row_key(std::string_view row_key) {
@@ -125,6 +127,18 @@ struct ValueRowKeyParts {
   row_key.append(slot_and_hash_bytes, 0, 2);
   if (storage_number != 0) append_big_endian(row_key, storage_number, 8);
   return row_key.append(slot_and_hash_bytes, 2);
+}
+
+// Returns the position (`slot_and_hash`) of the first of `slots` in which the rows of a database begin after `row`.
+// The slot is kSlotCount if there is none.
+[[nodiscard]] inline std::uint64_t next_slot_position(const ValueRowKeyParts& row,
+                                                      std::uint32_t storage_number,
+                                                      const SlotBits& slots) {
+  const bool is_database_later_in_slot =
+      row.reserved_field == 0 && row.storage_number < storage_number;
+  std::uint64_t slot = (row.slot_and_hash >> 48) + (is_database_later_in_slot ? 0 : 1);
+  while (slot < kSlotCount && !slots[slot]) ++slot;
+  return slot << 48;
 }
 
 // Builds the expiry index key for the value at `value_row_key`. The result is stored in `out`, and

@@ -52,6 +52,9 @@ class RepeatableReadMap final : public OrderedMap {
     return is_base_map_snapshot_ ? base_map_.scan_with_skips(from, to, visit)
                                  : Lookup::kNotInMemory;
   }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    return base_map_.occupied_slots(storage_number);
+  }
   [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const override {
     return base_map_.try_charge_work(work_units);
   }

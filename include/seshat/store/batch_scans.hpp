@@ -22,6 +22,7 @@
 #include <string_view>
 
 #include "seshat/base/ordered_map.hpp"
+#include "seshat/format/row_keys.hpp"
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {
@@ -40,6 +41,8 @@ class StoreBatchScanner final : private OrderedMap {
   // a value.
   void track_written_row(const RowTable::Row& row) {
     sorted_written_row_indexes_.insert(static_cast<std::size_t>(&row - batch_changes_.begin()));
+    if (const auto key_parts = parse_value_row_key(row.key()))
+      written_slots_.set(key_parts->slot());
   }
 
   // Visits the rows in a key range, including the batch's changes. See
@@ -54,6 +57,9 @@ class StoreBatchScanner final : private OrderedMap {
       return std::nullopt;
     };
     return scan_with_changes_applied(*this, find_next_written_row, from, to, visit);
+  }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    return disk_rows_.occupied_slots(storage_number) | written_slots_;
   }
 
  private:
@@ -129,6 +135,7 @@ class StoreBatchScanner final : private OrderedMap {
 
   const OrderedMap& disk_rows_;
   const RowTable& batch_changes_;
+  SlotBits written_slots_;  // in any database
   // Indexes into `batch_changes_` of the rows that the batch has written, in key order. The batch
   // may have erased some of these rows since.
   std::set<std::size_t, CompareByRowKey> sorted_written_row_indexes_{

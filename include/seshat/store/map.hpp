@@ -318,7 +318,7 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
 class SnapshotMap final : public OrderedMap {
  public:
   // Both arguments must outlive the map.
-  SnapshotMap(WriteBehindBuffer& buffer, const ColumnFamilyMap& rocksdb_map) {
+  SnapshotMap(WriteBehindBuffer& buffer, const ColumnFamilyMap& rocksdb_map) : buffer_(buffer) {
     // RocksDB's snapshot may contain a part of a running flush. The buffer still has all of it.
     while (buffered_rows_ == nullptr) {
       const std::uint64_t flush_count_before = buffer.flushed_batch_count();
@@ -346,8 +346,23 @@ class SnapshotMap final : public OrderedMap {
     };
     return scan_with_changes_applied(stored_rows_, find_change, from, to, visit, on_tombstone_run);
   }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    OccupiedSlotCache& cache = buffer_.occupied_slot_cache();
+    const SlotBits slots = cache.slots(storage_number, batch_count());
+    std::string row;
+    AppliedState state;
+    if (read_applied_state(*this, row, state) != Lookup::kFound ||
+        !cache.try_begin_search(storage_number, state))
+      return slots;
+    const SnapshotMap newest(buffer_, stored_rows_);
+    cache.search(storage_number, newest, newest.batch_count());
+    return slots & cache.slots(storage_number, batch_count());
+  }
 
  private:
+  [[nodiscard]] std::uint64_t batch_count() const { return buffered_rows_->applied_batch_count(); }
+
+  WriteBehindBuffer& buffer_;
   std::shared_ptr<const rocksdb::Snapshot> rocksdb_snapshot_;
   std::unique_ptr<WriteBehindBuffer::Snapshot> buffered_rows_;
   ColumnFamilyMap stored_rows_;
@@ -407,6 +422,9 @@ class StoreBatch final : public Batch {
           std::make_unique<SnapshotMap>(write_behind_buffer_, disk_fallback_map_->rocksdb_map());
     if (!scanner_) scanner_ = std::make_unique<StoreBatchScanner>(*scanned_rows_, changes_);
     return scanner_->scan(from, to, visit);
+  }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    return scanner_ ? scanner_->occupied_slots(storage_number) : ~SlotBits();
   }
   void put(std::string_view key, std::string_view value) override {
     const RowTable::Row& row = changes_.put(key, value);

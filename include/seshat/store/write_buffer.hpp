@@ -35,6 +35,7 @@
 
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/store/occupied_slots.hpp"
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {
@@ -74,6 +75,8 @@ class WriteBehindBuffer {
   // Returns whether an open Snapshot may lack the changes of the log entry `index`.
   [[nodiscard]] bool has_snapshot_before(Index index) const;
 
+  // Returns the cache that add_batch() keeps up to date.
+  [[nodiscard]] OccupiedSlotCache& occupied_slot_cache() { return occupied_slot_cache_; }
   // Returns how many batches were written from the buffer to RocksDB.
   [[nodiscard]] std::uint64_t flushed_batch_count() const { return flushed_batch_count_; }
   // Returns how many batches of applied changes were added to the buffer.
@@ -89,6 +92,7 @@ class WriteBehindBuffer {
   // `changes` is empty afterwards. Only the thread that applies entries may call it.
   void add_batch(RowTable& changes, Index last_index) {
     const std::lock_guard lock(mutex_);
+    occupied_slot_cache_.record_batch(changes);
     ++applied_batch_count_;
     last_applied_index_ = last_index;
     std::size_t size_bytes = active_rows_bytes_;
@@ -163,6 +167,7 @@ class WriteBehindBuffer {
     return *has_value ? Lookup::kFound : Lookup::kAbsent;
   }
 
+  OccupiedSlotCache occupied_slot_cache_;
   mutable std::mutex mutex_;  // guards the members below
   std::vector<Snapshot*> snapshots_;
   std::shared_ptr<Table> active_ = std::make_shared<Table>();

@@ -110,9 +110,12 @@ inline std::uint64_t bucket_part_of_key(std::string_view key) {
 // it from the same snapshot as the rows.
 class DatabaseRowFilter {
  public:
-  DatabaseRowFilter(std::uint32_t database, std::uint64_t first_position,
+  DatabaseRowFilter(const OrderedMap& rows, std::uint32_t database, std::uint64_t first_position,
                     std::uint64_t end_position)
-      : database_index_(database), first_position_(first_position), end_position_(end_position) {}
+      : rows_(rows),
+        database_index_(database),
+        first_position_(first_position),
+        end_position_(end_position) {}
 
   // Sets the database's storage number, for callers that already know it. Returns the row key at
   // which to start the scan.
@@ -138,10 +141,9 @@ class DatabaseRowFilter {
     }
     // This row does not belong to the scanned database. Seek to the next position where the scanned
     // database can have keys. Within a slot, rows are sorted by storage number.
-    const std::uint64_t slot = key_parts.slot_and_hash >> 48;
-    const bool is_database_later_in_slot =
-        key_parts.reserved_field == 0 && key_parts.storage_number < *database_storage_number_;
-    const std::uint64_t next_position = is_database_later_in_slot ? slot << 48 : (slot + 1) << 48;
+    if (!occupied_slots_) occupied_slots_ = rows_.occupied_slots(*database_storage_number_);
+    const std::uint64_t next_position =
+        next_slot_position(key_parts, *database_storage_number_, *occupied_slots_);
     if (next_position >= end_position_) return RowKind::kEnd;
     next_row_key = value_row_key_lower_bound(*database_storage_number_,
                                              std::max(next_position, first_position_));
@@ -176,7 +178,9 @@ class DatabaseRowFilter {
     return RowKind::kSkip;
   }
 
-  const std::uint32_t database_index_;  // the index that clients pass to SELECT
+  const OrderedMap& rows_;
+  std::optional<SlotBits> occupied_slots_;  // read at the first row of another database
+  const std::uint32_t database_index_;      // the index that clients pass to SELECT
   const std::uint64_t first_position_;
   const std::uint64_t end_position_;
   std::optional<std::uint32_t> database_storage_number_;
@@ -236,7 +240,7 @@ Lookup for_each_key_in_range(const ReadCall& call, std::uint64_t first_position,
   bool found_damaged_row = false;
   const std::uint64_t now_ms = call.expiry_check_times().latest_time_ms();
   const ExpiryCheckTimes expiry_check_times{now_ms, now_ms};
-  DatabaseRowFilter row_filter(call.database, first_position, end_position);
+  DatabaseRowFilter row_filter(call.rows, call.database, first_position, end_position);
   ValueRowKeyParts key_parts;
   ScanWorkMeter work_meter(call, first_position);
   bool should_continue = true;

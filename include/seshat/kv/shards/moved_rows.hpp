@@ -423,6 +423,9 @@ class MoveChangeRecorder final : public Batch, public KeyAccessObserver {
                                        const ScanVisitor& visit) const override {
     return wrapped_batch_->scan_with_skips(from, to, visit);
   }
+  [[nodiscard]] SlotBits occupied_slots(std::uint32_t storage_number) const override {
+    return wrapped_batch_->occupied_slots(storage_number);
+  }
   void put(std::string_view key, std::string_view value) override {
     if (const auto database = find_database_of_moving_row(key))
       record_changed_row({std::string(key), std::string(value), *database});
