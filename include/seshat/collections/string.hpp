@@ -10,6 +10,10 @@
 //
 // So a small change rewrites only one page, and a bitmap with few bits set has few rows.
 //
+// Since 1.2, any other string of 4 KB or more is stored in one separate row, so that a command that needs
+// only the key does not read the value. That row is page 0, and ends with a revision of 8 bytes. Each overwrite raises
+// the revision. The header has it in root.page_number, so a reader notices if the two rows do not belong together.
+//
 // Errors:  check read_status() after the last call, and discard all results unless it is kFound.
 // Threads: read on any thread that may use the map; write only where log entries are applied.
 #ifndef SESHAT_COLLECTIONS_STRING_HPP
@@ -26,6 +30,26 @@
 #include "seshat/collections/collection.hpp"
 
 namespace seshat::collections {
+
+inline constexpr std::size_t kMinSeparateStringBytes = 4096;
+inline constexpr std::size_t kStringRevisionBytes = 8;
+
+// Returns whether a string is stored in one separate row, instead of in pages of 4 KB.
+[[nodiscard]] inline bool is_separate_string(const TreeHeader& header) {
+  return header.root.page_number != 0;
+}
+
+// Writes `bytes` to the separate row of a string, and returns the string's new header. `header` is the old
+// one, or has only a new id.
+[[nodiscard]] inline std::string write_separate_string(Batch& batch, TreeHeader header,
+                                                       std::string_view bytes,
+                                                       std::string& row_buffer) {
+  header.root = {header.root.page_number + 1, bytes.size()};
+  row_buffer.reserve(bytes.size() + kStringRevisionBytes);
+  append_big_endian(row_buffer.assign(bytes), header.root.page_number, kStringRevisionBytes);
+  batch.put(page_key(kPageRowPrefix, header.id, 0), row_buffer);
+  return encode_tree_header(header, ElementOrder::kPosition);
+}
 
 // Reads and changes parts of a Redis string, which is stored either with its key or in pages.
 class String {
@@ -46,6 +70,7 @@ class String {
   // Returns whether the string is stored as separate pages instead of in a single row.
   [[nodiscard]] bool is_paged() const { return header_.has_value(); }
   [[nodiscard]] std::uint64_t size() const {
+    if (unread_separate_row_) return unread_separate_row_->root.count;
     return header_ ? header_->root.count : unpaged_value().size();
   }
   // Returns the size of the pages that were read.
@@ -55,8 +80,9 @@ class String {
   // error. The next read or change of this string invalidates the returned view.
   [[nodiscard]] std::string_view read(std::uint64_t offset, std::uint64_t byte_count);
   // Returns the first `byte_count` bytes of a paged string, or the whole string if it is shorter.
+  // The string must not be read again.
   [[nodiscard]] std::string read_prefix(std::uint64_t byte_count) {
-    (void)read(0, byte_count);
+    read_buffer_.resize(read(0, byte_count).size());
     return std::move(read_buffer_);
   }
 
@@ -86,6 +112,8 @@ class String {
   [[nodiscard]] std::string_view unpaged_value() const {
     return changed_value_ ? *changed_value_ : stored_value_;
   }
+  // Reads a string from its separate row, if it has one. It then works like a string that is stored with its key.
+  void load_separate_row();
   void read_page(std::uint64_t page_number, std::string& bytes);
   // Loads a page through the cache. One BITFIELD command may use the same page thousands of times.
   CachedPage& load_page(std::uint64_t page_number) {
@@ -100,6 +128,7 @@ class String {
   const OrderedMap& map_;
   const Collection::IdAllocator allocate_id_;
   Lookup read_status_ = Lookup::kFound;
+  std::optional<TreeHeader> unread_separate_row_;
   // The next two fields are used while the string is stored in a single row.
   std::string_view stored_value_;
   std::optional<std::string> changed_value_;
@@ -125,7 +154,24 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
   if (!is_paged) return;
   header_ = decode_tree_header(data);
   if (!header_) read_status_ = Lookup::kFailed;
-  original_size_bytes_ = size();
+  if (header_ && is_separate_string(*header_)) unread_separate_row_.swap(header_);
+  if (header_) original_size_bytes_ = size();
+}
+
+inline void String::load_separate_row() {
+  if (!unread_separate_row_ || read_status_ != Lookup::kFound) return;
+  const auto [revision, size_bytes] = unread_separate_row_->root;
+  const Lookup lookup =
+      map_.get(page_key(kPageRowPrefix, unread_separate_row_->id, 0), read_buffer_);
+  bytes_read_ += size_bytes;
+  const std::string_view row = read_buffer_;
+  if (lookup == Lookup::kFound && row.size() == size_bytes + kStringRevisionBytes &&
+      read_big_endian(row.substr(size_bytes)) == revision) {
+    stored_value_ = row.substr(0, size_bytes);
+    unread_separate_row_.reset();
+  } else {
+    read_status_ = lookup == Lookup::kNotInMemory ? lookup : Lookup::kFailed;
+  }
 }
 
 // Reads a page into `bytes`. A page of zeros may have no row; `bytes` is then empty. The request's
@@ -146,6 +192,8 @@ inline void String::read_page(std::uint64_t page_number, std::string& bytes) {
 }
 
 inline std::string_view String::read(std::uint64_t offset, std::uint64_t byte_count) {
+  load_separate_row();
+  if (unread_separate_row_) return {};
   offset = std::min(offset, size());
   byte_count = std::min(byte_count, size() - offset);
   if (!header_) return unpaged_value().substr(offset, byte_count);
@@ -168,6 +216,8 @@ inline std::string_view String::read(std::uint64_t offset, std::uint64_t byte_co
 }
 
 inline void String::mark_changed_and_resize(std::uint64_t size_bytes) {
+  load_separate_row();
+  unread_separate_row_.reset();  // after an error, all changes are discarded
   is_changed_ = true;
   if (!header_ && allocate_id_ && size_bytes > kMaxUnpagedBytes) {
     for (std::uint64_t offset = 0; offset < size(); offset += kPageBytes) {

@@ -79,7 +79,7 @@ enum class ValueType : std::uint8_t {
   kSet = 3,
   kSortedSet = 4,
   kStream = 5,
-  kPagedString = 6,  // since 1.1: a large string stored in pages (collections/string.hpp)
+  kPagedString = 6,  // since 1.1: a large string in rows of its own (collections/string.hpp)
 };
 
 [[nodiscard]] constexpr bool is_string(ValueType type) {

@@ -394,11 +394,27 @@ class Keyspace {
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
+  // Writes the new value of the loaded key to a separate row (collections/string.hpp), and sets `header`.
+  // Returns false if the value must stay in the row of its key.
+  [[nodiscard]] bool try_write_separate_string(std::string_view data, std::string& header) {
+    constexpr std::uint64_t kMaxNewIds = 1 << 15;  // half of the ids of a log entry
+    if (cluster_version() < ClusterVersion::k1_2) return false;
+    auto old_header = loaded_row_exists_ ? separate_string_header(loaded_value_) : std::nullopt;
+    if (!old_header && new_collection_count_ >= kMaxNewIds) return false;
+    if (!old_header) old_header.emplace().id = new_collection_id(loaded_key_);
+    header = collections::write_separate_string(unbudgeted_rows_, *old_header, data, value_buffer_);
+    return true;
+  }
+  // Returns what a value adds to written_bytes().
+  [[nodiscard]] static std::uint64_t counted_bytes(const StoredValue& value) {
+    const auto header = separate_string_header(value);
+    return header ? header->root.count : value.data.size();
+  }
   // Subtracts the loaded key's old value from written_bytes() if this log entry wrote that value. A
   // key that is written several times then counts only once.
   void subtract_overwritten_bytes() {
     if (loaded_row_exists_ && loaded_value_.mod_index == entry_index_)
-      written_value_bytes_ -= loaded_value_.data.size();
+      written_value_bytes_ -= counted_bytes(loaded_value_);
   }
   // Returns the log index of the last recorded removal of any key in the loaded key's hash bucket,
   // or 0. EXEC uses this index to check watched keys that are absent.
@@ -590,6 +606,12 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   new_value.written_at_ms = applied_state_.time_ms;
   new_value.expires_at_ms = expires_at_ms;
   new_value.mod_index = entry_index_;
+  std::string header;
+  if (type == ValueType::kString && data.size() >= collections::kMinSeparateStringBytes &&
+      try_write_separate_string(data, header)) {
+    new_value.type = ValueType::kPagedString;
+    new_value.data = header;
+  }
   mark_old_pages_as_garbage(new_value);
   codec::encode(new_value, value_buffer_);
   if (!loaded_row_exists_) adjust_key_count(1);
@@ -600,7 +622,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   add_copied_bytes(data.size());
   (void)budgeted_rows_.try_charge_work(2 * data.size());
-  written_value_bytes_ += data.size();
+  written_value_bytes_ += counted_bytes(new_value);
   subtract_overwritten_bytes();
   is_key_loaded_ = false;
 }
@@ -680,8 +702,10 @@ inline void Keyspace::mark_old_pages_as_garbage(const StoredValue& new_value) {
     const auto old_header = collections::decode_tree_header(old_data);
     if (!old_header) return;
     const auto new_header = collections::decode_tree_header(new_data);
-    if (!new_header || new_header->id != old_header->id)
-      collections::mark_pages_as_garbage(unbudgeted_rows_, old_header->id);
+    if (new_header && new_header->id == old_header->id) return;
+    if (separate_string_header(loaded_value_))
+      return unbudgeted_rows_.erase(page_key(collections::kPageRowPrefix, old_header->id, 0));
+    collections::mark_pages_as_garbage(unbudgeted_rows_, old_header->id);
   };
   drop_pages_if_replaced(loaded_value_.data,
                          new_value.type == ValueType::kString ? "" : new_value.data);

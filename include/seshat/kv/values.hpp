@@ -12,6 +12,7 @@
 
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/collections/hash.hpp"
+#include "seshat/collections/string.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/row_keys.hpp"
 #include "seshat/slots.hpp"
@@ -59,6 +60,14 @@ struct ReadScratch {
 // Decodes the stored row `encoded_value` into `value`, whose data then points into that row.
 // Returns kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view encoded_value, StoredValue& value);
+// Returns the header of a string that is stored in one separate row, or nullopt for any other value.
+[[nodiscard]] inline std::optional<collections::TreeHeader> separate_string_header(
+    const StoredValue& value) {
+  if (value.type != ValueType::kPagedString) return std::nullopt;
+  const auto header = collections::decode_tree_header(value.data);
+  return header && collections::is_separate_string(*header) ? header : std::nullopt;
+}
+
 // Returns whether the value is a hash that stores expiry times for its fields.
 [[nodiscard]] inline bool has_field_expiry_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kMetadataTag);

@@ -129,6 +129,7 @@ inline bool copy_key_if_exists(Keyspace& keyspace, std::string_view source_key,
                                std::optional<std::uint32_t> target_database = {}) {
   const StoredValue* value = keyspace.get(source_key);
   if (value == nullptr) return false;
+  if (separate_string_header(*value)) value = keyspace.get_string(source_key);
   const ValueType type = value->type;
   std::string data(value->data);
   const std::optional<std::uint64_t> expires_at_ms = value->expires_at_ms;

@@ -50,10 +50,15 @@ namespace string_calls_detail {
 [[nodiscard]] inline Lookup verify_key_unchanged(const ReadCall& call, std::string_view key,
                                                  Index mod_index, const String& stored_string) {
   call.scratch.read_bytes += stored_string.bytes_read();
-  if (stored_string.read_status() != Lookup::kFound || stored_string.bytes_read() == 0)
-    return stored_string.read_status();
+  const Lookup status = stored_string.read_status();
+  // A string in a separate row notices a change itself, but can't tell it from damage.
+  const bool may_have_changed = stored_string.is_paged()
+                                    ? status == Lookup::kFound && stored_string.bytes_read() != 0
+                                    : status == Lookup::kFailed;
+  if (!may_have_changed) return status;
   StoredValue value;
-  return reread_if_unchanged(call, key, mod_index, value);
+  const Lookup lookup = reread_if_unchanged(call, key, mod_index, value);
+  return lookup == Lookup::kFound ? status : lookup;
 }
 
 // Reads the string at `key` again and assembles it from its pages. `value.data` then points into
@@ -169,8 +174,8 @@ class WritableString {
         keyspace_.written_bytes() + string_->size() - original_size_bytes_;
     const std::string encoded_value = string_->write_pages_and_encode(keyspace_.rows());
     // Charge all growth of the string to the log entry's memory limit, even pages of zeros. Such
-    // pages take no storage, but they do take space in backups. Without the charge, one script
-    // could add terabytes to a backup.
+    // pages take no storage, but they do take space in RDB files. Without the charge, one script
+    // could add terabytes to such a file.
     if (string_->is_paged()) keyspace_.raise_written_bytes_to(written_bytes_with_growth);
     keyspace_.put(key_, encoded_value, expires_at_ms_,
                   string_->is_paged() ? ValueType::kPagedString : ValueType::kString);
