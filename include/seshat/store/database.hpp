@@ -34,6 +34,7 @@
 #include <optional>
 #include <shared_mutex>
 #include <string>
+#include <unordered_map>
 #include <utility>
 #include <vector>
 
@@ -152,7 +153,7 @@ class StoreDatabase {
       column_families.push_back(group_column_families.log_column_family);
     return column_families;
   }
-  // Returns the total size of the tables and memtables of `column_family`.
+  // Returns the total size of the files and memtables of `column_family`.
   [[nodiscard]] std::uint64_t column_family_size_bytes(
       rocksdb::ColumnFamilyHandle& column_family) const;
   // Fills `measurements` with RocksDB's statistics and the total size of `column_families`. Call
@@ -185,6 +186,21 @@ class StoreDatabase {
     return is_large_batch &&
            buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
+  // Makes RocksDB write large values to blob files of at most about `file_bytes`, until the database is closed.
+  // Release 1.1 can't free their space. Blocks on the disk. Any thread may call it.
+  [[nodiscard]] rocksdb::Status enable_blob_files(rocksdb::ColumnFamilyHandle& column_family,
+                                                  std::uint64_t file_bytes) {
+    return set_options(column_family, {{"enable_blob_files", "true"},
+                                       {"blob_file_size", std::to_string(file_bytes)}});
+  }
+  // Changes RocksDB's options of a column family. Blocks on the disk. Any thread may call it.
+  [[nodiscard]] rocksdb::Status set_options(
+      rocksdb::ColumnFamilyHandle& column_family,
+      const std::unordered_map<std::string, std::string>& options) {
+    const std::lock_guard options_lock(options_mutex_);
+    const std::shared_lock lock(column_families_mutex_);
+    return db_->SetOptions(&column_family, options);
+  }
   // Runs one compaction step on the calling thread. Only one thread may call it at a time.
   [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& column_family,
                                                     const CompactionStep& step,
@@ -195,8 +211,20 @@ class StoreDatabase {
     partitioner_factory_->set_split_keys(step.split_keys);
     disk_space_->set_compaction_input_bytes(step.input_bytes);
     store_detail::adjust_file_deletion_rate(*db_options_.sst_file_manager, *disk_space_);
-    rocksdb::Status status =
-        db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
+    rocksdb::Status status;
+    if (step.moved_blob_file_fraction != 0) {
+      status = set_options(column_family, {{"enable_blob_files", "true"},
+                                           {"blob_file_size", std::to_string(target_table_bytes)},
+                                           {"enable_blob_garbage_collection", "true"},
+                                           {"blob_garbage_collection_age_cutoff",
+                                            std::to_string(step.moved_blob_file_fraction)}});
+    }
+    if (status.ok())
+      status =
+          db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
+    if (step.moved_blob_file_fraction != 0)
+      set_options(column_family, {{"enable_blob_garbage_collection", "false"}})
+          .PermitUncheckedError();
     disk_space_->set_compaction_input_bytes(0);
     ++compaction_step_count_;
     return status;
@@ -264,6 +292,10 @@ class StoreDatabase {
     void OnTableFileCreated(const rocksdb::TableFileCreationInfo& table) override {
       if (table.reason == rocksdb::TableFileCreationReason::kCompaction)
         disk_space_.add_compaction_output_bytes(table.file_size);
+    }
+    void OnBlobFileCreated(const rocksdb::BlobFileCreationInfo& file) override {
+      if (file.reason == rocksdb::BlobFileCreationReason::kCompaction)
+        disk_space_.add_compaction_output_bytes(file.total_blob_bytes);
     }
     [[nodiscard]] std::uint64_t compaction_count() const { return compaction_count_; }
 
@@ -392,6 +424,7 @@ class StoreDatabase {
   std::unique_ptr<rocksdb::DB> db_;
   // Writes hold this mutex shared. Creating or dropping a column family holds it exclusively.
   std::shared_mutex column_families_mutex_;
+  std::mutex options_mutex_;  // RocksDB 7.8 must change options on one thread at a time
   // Handles of the column families in kSharedColumnFamilies, indexed by ColumnFamilyIndex.
   std::array<rocksdb::ColumnFamilyHandle*, store_detail::kColumnFamilyNames.size()>
       shared_column_families_{};
@@ -685,7 +718,8 @@ inline std::uint64_t StoreDatabase::column_family_size_bytes(
     rocksdb::ColumnFamilyHandle& column_family) const {
   std::uint64_t size_bytes = 0;
   for (const std::string* property :
-       {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kSizeAllMemTables}) {
+       {&rocksdb::DB::Properties::kLiveSstFilesSize, &rocksdb::DB::Properties::kLiveBlobFileSize,
+        &rocksdb::DB::Properties::kSizeAllMemTables}) {
     std::uint64_t property_bytes = 0;
     if (db_->GetIntProperty(&column_family, *property, &property_bytes))
       size_bytes += property_bytes;

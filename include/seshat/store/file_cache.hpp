@@ -91,10 +91,11 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
     return {};
   }
   // Disables the kernel's readahead, which would otherwise run for every lookup. Scans and
-  // compactions still get readahead from RocksDB itself.
+  // compactions still get readahead from RocksDB itself. Blob files do not, so they keep the kernel's.
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
-    if (pattern == kRandom) (void)::posix_fadvise(fd_, 0, 0, POSIX_FADV_RANDOM);
+    if (pattern == kRandom && !path_.ends_with(".blob"))
+      (void)::posix_fadvise(fd_, 0, 0, POSIX_FADV_RANDOM);
 #endif
   }
 

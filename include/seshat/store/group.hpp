@@ -149,6 +149,8 @@ class StoreGroup {
   bool is_sweeping_pages = false;  // whether `page_sweeper` is running
   // Removes the pages of deleted collections. Only WriteBehindFlusher's thread uses it.
   PageSweeper page_sweeper;
+  // The column family's id and the file size with which that thread has last enabled blob files.
+  std::pair<std::uint32_t, std::uint64_t> enabled_blob_files;
 
   // A single thread that applies the entries that would block the event loop.
   ThreadPool apply_thread;

@@ -137,6 +137,15 @@ class NullLogger final : public rocksdb::Logger {
 // 12) can't read. With version 5, every build can open the data of every other build.
 inline constexpr std::uint32_t kTableFormatVersion = 5;
 
+// A value of this size goes into a blob file. Tables then only point to it, so merging them does not copy it.
+inline constexpr std::size_t kMinBlobBytes = 4096;
+
+// Returns the target size of table files and blob files. Small files keep compactions small, but each
+// file needs a descriptor.
+[[nodiscard]] inline std::uint64_t target_file_bytes(std::uint64_t data_bytes) {
+  return std::clamp<std::uint64_t>(data_bytes / 128, 8 << 20, 64 << 20);
+}
+
 // Calls `open` with the output parameter that DB::Open expects: a unique_ptr<DB>* since RocksDB 10,
 // a DB** before. Stores the opened database in `db`.
 template <class Open>
@@ -280,6 +289,9 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
     // Level 0 is rewritten soon, so compressing it does not pay.
     column_family_options.compression_per_level = {rocksdb::kNoCompression,
                                                    column_family_options.compression};
+    // StoreDatabase::enable_blob_files() turns blob files on.
+    column_family_options.min_blob_size = kMinBlobBytes;
+    column_family_options.blob_compression_type = column_family_options.compression;
     // A Bloom filter speeds up lookups of absent keys: a SET checks whether its key exists.
     table_options.filter_policy.reset(rocksdb::NewBloomFilterPolicy(10));
     table_options.whole_key_filtering = true;

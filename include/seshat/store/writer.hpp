@@ -23,6 +23,7 @@
 #include <rocksdb/write_batch.h>
 
 #include <algorithm>
+#include <bit>
 #include <chrono>
 #include <condition_variable>
 #include <cstddef>
@@ -184,6 +185,26 @@ class WriteBehindFlusher {
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen_changes);
+  // Enables blob files if a shard is about to write a large row, and the cluster version is at least 1.2.
+  [[nodiscard]] static rocksdb::Status enable_blob_files_if_needed(StoreDatabase& database,
+                                                                   StoreGroup& group,
+                                                                   const DataGeneration& generation,
+                                                                   const RowTable& rows) {
+    const std::pair wanted(generation.column_family().GetID(),
+                           std::bit_floor(store_detail::target_file_bytes(group.data_size_bytes *
+                                                                          database.shard_count())));
+    const auto is_large = [](const RowTable::Row& row) {
+      return row.value().size() >= store_detail::kMinBlobBytes;
+    };
+    const RowTable::Row* state_row = rows.find(kAppliedStateRowKey);
+    if (group.kind != GroupKind::kData || group.enabled_blob_files == wanted ||
+        state_row == nullptr || std::ranges::none_of(rows, is_large))
+      return {};
+    const Result<AppliedState> state = codec::decode_applied_state(state_row->value());
+    if (!state || state->cluster_version < ClusterVersion::k1_2) return {};
+    group.enabled_blob_files = wanted;
+    return database.enable_blob_files(generation.column_family(), wanted.second);
+  }
   // Removes the rows (pages) of deleted collections in small batches on the writer thread.
   void schedule_page_sweep(StoreDatabase& database, StoreGroup& group);
   // Returns the first 8 bytes of `key` as a number that sorts like the key. These bytes include the
@@ -273,7 +294,9 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
   const std::size_t row_count = frozen_changes.rows->size();
   if (group.id != kSystemGroup)
     group.page_sweeper.track_garbage_markers(*generation, *frozen_changes.rows);
-  const rocksdb::Status status = write_frozen_changes(database, *generation, frozen_changes);
+  rocksdb::Status status =
+      enable_blob_files_if_needed(database, group, *generation, *frozen_changes.rows);
+  if (status.ok()) status = write_frozen_changes(database, *generation, frozen_changes);
   if (status.ok() && group.page_sweeper.has_work() && !group.is_sweeping_pages)
     schedule_page_sweep(database, group);
   if (status.ok()) {

@@ -5,6 +5,7 @@
 //   many bytes are dead (dead_bytes.hpp) ───────────────┐
 //   disk space is low, and something was deleted ───────┼─> a full compaction of the group's data
 //   tombstones slow down scans ─────────────────────────┤
+//   there are many small blob files ────────────────────┤
 //   `seshat compact` ───────────────────────────────────┘
 //
 // The groups take turns running a step. RocksDB's automatic compaction is used only for the Raft
@@ -41,9 +42,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/wakeup.hpp"
+#include "seshat/store/compaction/dead_bytes.hpp"
 #include "seshat/store/compaction/picker.hpp"
 #include "seshat/store/database.hpp"
-#include "seshat/store/compaction/dead_bytes.hpp"
 #include "seshat/store/group.hpp"
 
 namespace seshat {
@@ -202,13 +203,15 @@ class StoreCompactor {
     return try_run_compaction_step(*generation, step);
   }
 
-  void begin_full_compaction(StoreGroup& group) {
+  void begin_full_compaction(StoreGroup& group, std::uint64_t tolerated_blob_garbage_bytes) {
     const std::shared_ptr<const DataGeneration> generation =
         group.applied_data.current_generation();
     compaction_state_of(group).has_flushed_before_compaction =
         database_.try_flush_memtables({&generation->column_family()});
     compaction_state_of(group).full_compaction_plan =
         make_compaction_picker(*generation).plan_full_compaction();
+    compaction_state_of(group).full_compaction_plan->tolerated_blob_garbage_bytes =
+        tolerated_blob_garbage_bytes;
     compaction_state_of(group).full_compaction_started_at = Clock::now();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
@@ -250,12 +253,10 @@ class StoreCompactor {
     }
     return false;
   }
-  // Returns the target size of a compaction's output tables. Small tables keep later compactions
-  // small, but each table needs a file descriptor.
   [[nodiscard]] std::uint64_t target_table_size_bytes() const {
     std::uint64_t total_data_bytes = 0;
     for (const StoreGroup& group : groups_) total_data_bytes += group.data_size_bytes;
-    return std::clamp<std::uint64_t>(total_data_bytes / 128, 8 << 20, 64 << 20);
+    return store_detail::target_file_bytes(total_data_bytes);
   }
 
   // ---- Dead bytes
@@ -295,40 +296,47 @@ class StoreCompactor {
         Clock::now() + std::min<Clock::duration>(pause_to_work_ratio * (Clock::now() - started_at),
                                                  kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
-      if (group.id != kSystemGroup &&
-          needs_full_compaction(group, started_at >= last_data_change_at_ + kIdleThreshold))
-        begin_full_compaction(group);
+      const bool is_idle = started_at >= last_data_change_at_ + kIdleThreshold;
+      if (group.id == kSystemGroup || !needs_full_compaction(group, is_idle)) continue;
+      // The newest blob files usually have the least garbage, so they are left alone if there is room.
+      begin_full_compaction(group, database_.disk_space().is_below_reserve()
+                                       ? 0
+                                       : max_dead_bytes(group, is_idle) / 4);
     }
   }
-  // Returns whether `group` should start a full compaction. A busy node waits until a quarter of
-  // the group's bytes on disk are dead (deleted or overwritten). A node that is idle or short of
-  // disk space starts earlier.
-  [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
+  // Returns how many dead (deleted or overwritten) bytes start a full compaction. A busy node waits until a
+  // quarter of the group's bytes on disk are dead. A node that is idle or short of disk space starts earlier.
+  [[nodiscard]] std::uint64_t max_dead_bytes(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinDeadBytesToCompact = 16 << 20;
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.
     constexpr std::uint64_t kToleratedDeadBytesWhenBusy = 128 << 20;
+    const std::uint64_t file_bytes = compaction_state_of(group).dead_bytes_estimate.file_bytes();
+    const std::uint64_t free_bytes_per_shard =
+        database_.disk_space().free_bytes() / database_.shard_count();
+    const std::uint64_t tolerated_dead_bytes =
+        std::min(kToleratedDeadBytesWhenBusy / database_.shard_count(), free_bytes_per_shard / 32);
+    const std::uint64_t unclamped_max_dead_bytes =
+        is_idle ? file_bytes / 10 : std::max(file_bytes / 4, tolerated_dead_bytes);
+    return std::max(kMinDeadBytesToCompact / database_.shard_count(),
+                    std::min(unclamped_max_dead_bytes, free_bytes_per_shard / 2));
+  }
+
+  [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinTombstonesToCompact = 10'000;
     const GroupCompactionState& group_state = compaction_state_of(group);
     if (group_state.full_compaction_plan ||
         database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
       return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
-    const DiskSpace& disk_space = database_.disk_space();
-    const std::uint64_t free_bytes_per_shard = disk_space.free_bytes() / database_.shard_count();
-    const std::uint64_t tolerated_dead_bytes =
-        std::min(kToleratedDeadBytesWhenBusy / database_.shard_count(), free_bytes_per_shard / 32);
-    const std::uint64_t unclamped_max_dead_bytes =
-        is_idle ? estimate.table_bytes / 10
-                : std::max(estimate.table_bytes / 4, tolerated_dead_bytes);
-    const std::uint64_t max_dead_bytes =
-        std::max(kMinDeadBytesToCompact / database_.shard_count(),
-                 std::min(unclamped_max_dead_bytes, free_bytes_per_shard / 2));
-    if (estimate.dead_bytes + estimate.unsampled_table_bytes > max_dead_bytes)
+    if (estimate.dead_bytes + estimate.unsampled_table_bytes > max_dead_bytes(group, is_idle))
       return group_state.has_flushed_before_compaction ||
              Clock::now() >= group_state.cooldown_ends_at;
     if (Clock::now() < group_state.cooldown_ends_at) return false;
-    if (disk_space.is_below_reserve())
+    if (database_.disk_space().is_below_reserve())
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
+    if (estimate.blob_bytes != 0 &&
+        make_compaction_picker(*group.applied_data.current_generation()).has_too_many_blob_files())
+      return true;
     const std::uint64_t skipped_rows_worth_compacting =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
     return estimate.tombstone_count >= kMinTombstonesToCompact &&
@@ -345,7 +353,7 @@ class StoreCompactor {
       running_compact_all_count_ = compact_all_callbacks_.size();
     }
     for (StoreGroup& group : groups_) {
-      if (group.id != kSystemGroup) begin_full_compaction(group);
+      if (group.id != kSystemGroup) begin_full_compaction(group, 0);
     }
   }
   // Answers the running compact_all() requests: with success if `are_full_compactions_done`, else

@@ -286,6 +286,11 @@ class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
+    return FilterBlobByKey(0, key, nullptr, nullptr);
+  }
+  // Without this function, RocksDB would read each value from its blob file.
+  Decision FilterBlobByKey(int, const rocksdb::Slice& key, std::string*,
+                           std::string*) const override {
     const std::optional<std::uint32_t> storage_number = storage_number_of_row(key.ToStringView());
     return storage_number && storage_numbers_.is_dead(*storage_number) ? Decision::kRemove
                                                                        : Decision::kKeep;

@@ -16,6 +16,10 @@
 //
 // A table that overlaps too much of the next level, such as a table of tombstones, is split first.
 //
+// Merges do not copy the values in blob files. RocksDB deletes such a file when no table points to it. So
+// a full compaction ends with passes over the blob files, oldest first. A pass takes as many files as fit,
+// and rewrites each table that points to them, which copies their live values to new files.
+//
 // Threads: none inside. It does no I/O.
 #ifndef SESHAT_STORE_COMPACTION_PICKER_HPP
 #define SESHAT_STORE_COMPACTION_PICKER_HPP
@@ -36,8 +40,10 @@ namespace seshat {
 // One compaction of limited size: the arguments of one call of DB::CompactFiles.
 struct CompactionStep {
   std::vector<std::string> input_table_names = {};
-  std::uint64_t input_bytes = 0;  // total size of the input tables
+  std::uint64_t input_bytes = 0;  // of the input tables, and of the blobs that may be copied
   int output_level = 0;
+  // Live blobs are copied out of this fraction of the blob files, counted from the oldest.
+  double moved_blob_file_fraction = 0;
   std::vector<std::string> split_keys = {};  // sorted keys at which a new output table begins
 
   void add_input_tables(std::span<const rocksdb::SstFileMetaData> inputs) {
@@ -52,8 +58,12 @@ struct CompactionStep {
 struct FullCompactionPlan {
   // Highest RocksDB sequence number when the compaction began.
   std::uint64_t max_sequence_number = 0;
-  // The highest number of a table file when the compaction began.
+  // The highest number of a table or blob file when the compaction began.
   std::uint64_t max_file_number = 0;
+  // The compaction may leave this many dead bytes in old blob files.
+  std::uint64_t tolerated_blob_garbage_bytes = 0;
+  // The number of the newest blob file that the current pass empties.
+  std::uint64_t last_blob_file_of_pass = 0;
 };
 
 // Chooses RocksDB compactions that fit into the free disk space.
@@ -69,6 +79,7 @@ class CompactionPicker {
   CompactionPicker(rocksdb::ColumnFamilyMetaData column_family_metadata,
                    std::uint64_t max_step_bytes)
       : column_family_metadata_(std::move(column_family_metadata)),
+        max_bytes_(max_step_bytes),
         max_level_0_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 2ULL << 30)),
         max_step_input_bytes_(std::min<std::uint64_t>(max_step_bytes, 768ULL << 20)) {}
 
@@ -124,13 +135,15 @@ class CompactionPicker {
         plan.max_file_number = std::max(plan.max_file_number, table.file_number);
       }
     }
+    if (!blob_files().empty())
+      plan.max_file_number = std::max(plan.max_file_number, blob_files().back().blob_file_number);
     return plan;
   }
 
   // Returns the next step of the full compaction `plan`, or nullopt if `plan` is complete. The
   // steps first move all old rows to the bottom level,
-  // then rewrite that level's remaining old tables.
-  [[nodiscard]] std::optional<CompactionStep> pick_next_step(const FullCompactionPlan& plan) const {
+  // then rewrite that level's remaining old tables, and then the blob files.
+  [[nodiscard]] std::optional<CompactionStep> pick_next_step(FullCompactionPlan& plan) const {
     for (int level = 0; level < bottom_level(); ++level) {
       for (const Table& table : tables_in_level(level)) {
         if (table.smallest_seqno > plan.max_sequence_number) continue;
@@ -146,7 +159,12 @@ class CompactionPicker {
         break;
       if (is_old_table) step.add_input_tables({&table, 1});
     }
-    return step.input_table_names.empty() ? std::nullopt : std::optional(std::move(step));
+    return step.input_table_names.empty() ? pick_blob_step(plan) : std::optional(std::move(step));
+  }
+
+  // Returns whether there are many small blob files. Each flush creates one, and merges do not join them.
+  [[nodiscard]] bool has_too_many_blob_files() const {
+    return blob_files().size() > max_blob_file_count();
   }
 
  private:
@@ -155,6 +173,64 @@ class CompactionPicker {
 
   // Merging level-0 tables into a level of at most this size always counts as cheap.
   static constexpr std::uint64_t kCheapMergeMaxLevelBytes = 8 << 20;
+
+  // Returns the blob files, oldest first.
+  [[nodiscard]] const std::vector<rocksdb::BlobMetaData>& blob_files() const {
+    return column_family_metadata_.blob_files;
+  }
+  [[nodiscard]] std::uint64_t max_blob_file_count() const {
+    return 64 + (total_table_bytes() + column_family_metadata_.blob_file_size) / (2 << 20);
+  }
+
+  // Returns the number of the last blob file that `plan` must empty, or 0.
+  [[nodiscard]] std::uint64_t last_blob_file_to_empty(const FullCompactionPlan& plan) const {
+    std::uint64_t garbage_bytes = 0;
+    std::uint64_t file_count = 0;
+    for (auto file = blob_files().rbegin(); file != blob_files().rend(); ++file) {
+      if (file->blob_file_number > plan.max_file_number) continue;
+      garbage_bytes += file->garbage_blob_bytes;
+      if (garbage_bytes > plan.tolerated_blob_garbage_bytes ||
+          ++file_count > max_blob_file_count() / 2)
+        return file->blob_file_number;
+    }
+    return 0;
+  }
+
+  // Returns the next step of a pass over blob files. A pass frees no space before its last step. So it never
+  // grows after it has begun, but it shrinks with the free space.
+  [[nodiscard]] std::optional<CompactionStep> pick_blob_step(FullCompactionPlan& plan) const {
+    if (blob_files().empty()) return std::nullopt;
+    const bool is_in_pass = blob_files().front().blob_file_number <= plan.last_blob_file_of_pass;
+    const std::uint64_t last_file =
+        is_in_pass ? plan.last_blob_file_of_pass : last_blob_file_to_empty(plan);
+    // A pass may have to rewrite all tables, so it should copy as many bytes of blobs.
+    const std::uint64_t max_blob_bytes =
+        std::min(max_bytes_ / 2, std::max(max_step_input_bytes_, total_table_bytes()));
+    CompactionStep step{.output_level = bottom_level()};
+    double file_count = 0;
+    for (const rocksdb::BlobMetaData& file : blob_files()) {
+      const std::uint64_t live_bytes = file.total_blob_bytes - file.garbage_blob_bytes;
+      if (file.blob_file_number > last_file ||
+          (file_count != 0 && step.input_bytes + live_bytes > max_blob_bytes))
+        break;
+      plan.last_blob_file_of_pass = file.blob_file_number;
+      step.input_bytes += live_bytes;
+      ++file_count;
+    }
+    // RocksDB rounds the number of files down.
+    step.moved_blob_file_fraction =
+        std::min(1.0, (file_count + 0.25) / static_cast<double>(blob_files().size()));
+    const std::uint64_t max_input_bytes = step.input_bytes + max_step_input_bytes_ / 2;
+    for (const Table& table : tables_in_level(bottom_level())) {
+      const bool points_to_pass = table.oldest_blob_file_number != 0 &&
+                                  table.oldest_blob_file_number <= plan.last_blob_file_of_pass;
+      if (!step.input_table_names.empty() &&
+          (!points_to_pass || step.input_bytes + table.size > max_input_bytes))
+        break;
+      if (points_to_pass) step.add_input_tables({&table, 1});
+    }
+    return step.input_table_names.empty() ? std::nullopt : std::optional(std::move(step));
+  }
 
   [[nodiscard]] int bottom_level() const {
     return static_cast<int>(column_family_metadata_.levels.size()) - 1;
@@ -217,6 +293,7 @@ class CompactionPicker {
   }
 
   const rocksdb::ColumnFamilyMetaData column_family_metadata_;
+  const std::uint64_t max_bytes_;
   // The input size limits of a compaction of level 0, and of any other compaction. They are capped
   // even on a large disk, because a running compaction delays the compactions of all other Raft
   // groups.
