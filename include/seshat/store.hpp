@@ -95,6 +95,7 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
 #include "seshat/store/housekeeping.hpp"
+#include "seshat/store/memtable_resizer.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/queue.hpp"
 #include "seshat/store/reports.hpp"
@@ -502,6 +503,7 @@ class Store final : public Storage {
     if (!has_failed()) housekeeping_tasks_.reclaim_space_if_idle(counters_.current_stats());
     usage_meter_->measure();
     cache_resizer_.adapt_to_memory_use();
+    if (!has_failed()) memtable_resizer_.adapt();
   }
   // Queues background work that is skipped if the store fails or stops first.
   void post_background_work(std::function<void()> work) {
@@ -587,6 +589,7 @@ class Store final : public Storage {
   std::atomic<std::uint64_t> oldest_unsynced_write_at_ms_{0};
   std::optional<StoreUsageMeter> usage_meter_;  // measures disk and memory use; set by open()
   CacheResizer cache_resizer_{database_, groups_};
+  MemtableResizer memtable_resizer_{database_, groups_};
 
   std::thread storage_thread_;
   PeriodicThread housekeeping_thread_;

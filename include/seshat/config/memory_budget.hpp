@@ -39,6 +39,7 @@ struct MemoryBudget {
   std::uint64_t row_cache_mb = 0;
   std::uint64_t block_cache_mb = 0;
   std::uint64_t write_buffers_mb = 0;
+  std::uint64_t max_write_buffers_mb = 0;  // with much data and much free disk space
   std::uint64_t write_behind_mb = 0;
   std::uint64_t raft_log_mb = 0;
   std::uint64_t clients_mb = 0;
@@ -52,6 +53,7 @@ struct MemoryBudget {
   budget.row_cache_mb = std::min<std::uint64_t>(4 * sixteenth_of_memory_mb, 65'536);
   budget.block_cache_mb = std::min<std::uint64_t>(3 * sixteenth_of_memory_mb, 49'152);
   budget.write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_of_memory_mb, 96);
+  budget.max_write_buffers_mb = std::min<std::uint64_t>(3 * sixteenth_of_memory_mb, 512);
   budget.write_behind_mb = std::min<std::uint64_t>(2 * sixteenth_of_memory_mb, 192);
   budget.raft_log_mb = std::min<std::uint64_t>(2 * sixteenth_of_memory_mb, 512);
   budget.clients_mb = 2 * sixteenth_of_memory_mb;

@@ -193,6 +193,15 @@ class StoreDatabase {
     return set_options(column_family, {{"enable_blob_files", "true"},
                                        {"blob_file_size", std::to_string(file_bytes)}});
   }
+  // Sets the limits of the WAL and of all memtables to suit memtables of this size. Writes wait for the call,
+  // because RocksDB may begin a new WAL without waiting for unordered writes.
+  [[nodiscard]] rocksdb::Status set_shared_write_limits(std::size_t memtable_bytes) {
+    const std::unique_lock lock(column_families_mutex_);
+    db_options_.write_buffer_manager->SetBufferSize(
+        store_detail::max_total_memtable_bytes(memtable_bytes));
+    return db_->SetDBOptions({{"max_total_wal_size", std::to_string(store_detail::max_wal_bytes(
+                                                         memtable_bytes, options_.node_id))}});
+  }
   // Changes RocksDB's options of a column family. Blocks on the disk. Any thread may call it.
   [[nodiscard]] rocksdb::Status set_options(
       rocksdb::ColumnFamilyHandle& column_family,

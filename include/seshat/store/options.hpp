@@ -75,6 +75,8 @@ struct StoreOptions {
 
   // The memtable size of one column family. All of them together may use 1.5 times as much.
   std::size_t memtable_size_bytes = 64u << 20;
+  // If this is larger, the memtable size grows up to it (store/memtable_resizer.hpp).
+  std::size_t max_memtable_size_bytes = 0;
   // Memory for applied changes that are not in RocksDB yet, including the batch being written. This
   // memory is divided among the shards.
   std::size_t write_behind_size_bytes = 192u << 20;
@@ -202,6 +204,18 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
                                                                   : kFileDeletionBytesPerSecond);
 }
 
+// Returns the limit of all memtables together: 96 MB for memtables of 64 MB.
+[[nodiscard]] inline std::size_t max_total_memtable_bytes(std::size_t memtable_bytes) {
+  return memtable_bytes + memtable_bytes / 2;
+}
+
+// Returns the limit of the WAL (about 48 MB for memtables of 64 MB), which bounds disk space and recovery time. At the limit,
+// RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
+// Otherwise all nodes would flush at the same time, and commits would be delayed.
+[[nodiscard]] inline std::uint64_t max_wal_bytes(std::size_t memtable_bytes, NodeId node) {
+  return memtable_bytes / 4 * 3 - node.value % 3 * (memtable_bytes / 16);
+}
+
 [[nodiscard]] inline rocksdb::DBOptions make_db_options(const StoreOptions& options) {
   rocksdb::DBOptions db_options;
   if (options.env != nullptr) db_options.env = options.env;
@@ -215,14 +229,9 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   // reads at startup is durable.
   db_options.avoid_flush_during_recovery = false;
 
-  // Limit the total size of all memtables (96 MB by default).
   db_options.write_buffer_manager = std::make_shared<rocksdb::WriteBufferManager>(
-      options.memtable_size_bytes + options.memtable_size_bytes / 2);
-  // Limit the WAL (about 48 MB by default), to bound disk space and recovery time. At the limit,
-  // RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
-  // Otherwise all nodes would flush at the same time, and commits would be delayed.
-  db_options.max_total_wal_size = options.memtable_size_bytes / 4 * 3 -
-                                  options.node_id.value % 3 * (options.memtable_size_bytes / 16);
+      max_total_memtable_bytes(options.memtable_size_bytes));
+  db_options.max_total_wal_size = max_wal_bytes(options.memtable_size_bytes, options.node_id);
   // A flush, a compaction, and one more if compactions fall behind.
   db_options.max_background_jobs = 3;
   // Let Raft log writes proceed while WriteBehindFlusher writes a large batch. The cost is that a
@@ -337,6 +346,7 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
   const MemoryBudget budget = memory_budget(config.storage.memory_mb);
   options.memtable_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
+  options.max_memtable_size_bytes = (budget.max_write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = budget.write_behind_mb << 20;
   options.key_lookup_thread_count =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
