@@ -350,6 +350,9 @@ class RdbWriter final : public RecordSink {
 
   [[nodiscard]] Result<void> add(const Record& record) override {
     if (record.type == RecordType::kUser) return {};
+    if (record.type == RecordType::kSparseString)
+      return add({record.database, RecordType::kString, record.key,
+                  SparseString::of(record).all_bytes(), record.expires_at_ms});
     if (!record.is_continuation()) {
       if (Result<void> end_key_result = end_key(); !end_key_result) return end_key_result;
     }

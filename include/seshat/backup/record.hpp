@@ -39,9 +39,10 @@ enum class RecordType : std::uint8_t {
   kSet = 4,
   kSortedSet = 5,
   kStream = 6,
-  kLibrary = 7,       // a function library: the key is empty, and the value is the code
-  kExpiringHash = 8,  // a hash in which some fields expire
-  kUser = 9,          // an ACL user: the key is the name, and the value has one rule per line
+  kLibrary = 7,        // a function library: the key is empty, and the value is the code
+  kExpiringHash = 8,   // a hash in which some fields expire
+  kUser = 9,           // an ACL user: the key is the name, and the value has one rule per line
+  kSparseString = 10,  // since 1.2: a string that is mostly zeros; see SparseString
 };
 
 [[nodiscard]] constexpr bool is_hash(RecordType type) {
@@ -55,7 +56,7 @@ enum class RecordType : std::uint8_t {
 }
 // Returns whether values of `type` consist of elements. Streams count as collections.
 [[nodiscard]] constexpr bool is_collection(RecordType type) {
-  return type != RecordType::kString && holds_redis_key(type);
+  return type != RecordType::kString && type != RecordType::kSparseString && holds_redis_key(type);
 }
 
 inline constexpr std::uint32_t kMaxDatabaseCount = 1024;
@@ -201,6 +202,47 @@ inline void append_length_prefixed(std::string_view bytes, std::string& out) {
   out += bytes;
 }
 
+// The value of a record of type kSparseString. It is stored as the size, and then for each piece its offset and its
+// size-prefixed bytes. Numbers are varints. All bytes outside the pieces are zero.
+struct SparseString {
+  static constexpr std::uint64_t kMaxSizeBytes = 512 << 20;
+
+  struct Piece {
+    std::uint64_t offset;
+    std::string_view bytes;
+  };
+
+  std::uint64_t size_bytes = 0;
+  std::vector<Piece> pieces = {};
+
+  // Returns nullopt if `value` is damaged. The pieces point into `value`.
+  [[nodiscard]] static std::optional<SparseString> parse(std::string_view value) {
+    constexpr std::size_t kMaxPieceCount = 1 << 20;
+    SparseString string{take_varint(value).value_or(0)};
+    if (string.size_bytes == 0 || string.size_bytes > kMaxSizeBytes) return std::nullopt;
+    while (!value.empty()) {
+      const auto offset = take_varint(value);
+      const auto size = take_varint(value);
+      if (!offset || !size || *size > value.size() || *offset > string.size_bytes ||
+          *size > string.size_bytes - *offset || string.pieces.size() == kMaxPieceCount)
+        return std::nullopt;
+      string.pieces.push_back({*offset, value.substr(0, *size)});
+      value.remove_prefix(*size);
+    }
+    return string;
+  }
+  // Returns the string of a record that take_record() has accepted.
+  [[nodiscard]] static SparseString of(const Record& record) {
+    return parse(record.value).value_or(SparseString{});
+  }
+
+  [[nodiscard]] std::string all_bytes() const {
+    std::string bytes(size_bytes, '\0');
+    for (const Piece& piece : pieces) bytes.replace(piece.offset, piece.bytes.size(), piece.bytes);
+    return bytes;
+  }
+};
+
 namespace detail {
 
 inline std::size_t varint_size(std::uint64_t number) {
@@ -210,7 +252,7 @@ inline std::size_t varint_size(std::uint64_t number) {
 // Parses the bytes of a record that follow its size prefix. `body` must not be empty.
 inline ParseStatus parse_record(std::string_view body, Record& record) {
   record.type = static_cast<RecordType>(body.front());
-  if (record.type < RecordType::kString || record.type > RecordType::kUser)
+  if (record.type < RecordType::kString || record.type > RecordType::kSparseString)
     return ParseStatus::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
@@ -222,6 +264,8 @@ inline ParseStatus parse_record(std::string_view body, Record& record) {
   record.expires_at_ms = *expires_at_ms == 0 ? std::nullopt : expires_at_ms;
   record.key = body.substr(0, *key_size);
   record.value = body.substr(*key_size);
+  if (record.type == RecordType::kSparseString && !SparseString::parse(record.value))
+    return ParseStatus::kDamaged;
   return ParseStatus::kRecord;
 }
 
@@ -518,6 +562,7 @@ inline void add_to_record_stats(const Record& record, RecordStats& stats) {
   stats.longest_key_bytes = std::max(stats.longest_key_bytes, record.key.size());
   stats.highest_database = std::max(stats.highest_database, record.database);
   std::size_t longest_bytes = record.value.size();
+  if (record.type == RecordType::kSparseString) longest_bytes = SparseString::of(record).size_bytes;
   if (is_collection(record.type)) {
     ElementReader elements(record);
     longest_bytes = 0;

@@ -4,6 +4,7 @@
 //   Record ──> SELECT, SET key value [PXAT ms]         ──> batches of about 1 MB ──> the leader
 //              MULTI, DEL or LTRIM, RPUSH ..., EXEC
 //              MULTI, DEL, SESHAT.XRESTORE ..., EXEC
+//              MULTI, DEL, SETRANGE ..., EXEC
 //              FUNCTION LOAD REPLACE code
 //
 // After a leader change or a broken connection, the last batch is sent again. That is safe: SET is
@@ -89,6 +90,23 @@ inline bool emit_element_commands(const backup::Record& record,
   return element_count == kMaxElementsPerTransaction;
 }
 
+// Calls `emit_command` with the transactions that write a sparse string.
+inline void emit_sparse_string_commands(const backup::Record& record,
+                                        std::string_view expiry_ms_text,
+                                        const std::function<void(const Words&)>& emit_command) {
+  constexpr std::size_t kMaxPiecesPerTransaction = 16;
+  auto [size_bytes, pieces] = backup::SparseString::of(record);
+  pieces.insert(pieces.begin(), {size_bytes - 1, {"\0", 1}});
+  for (std::size_t first = 0; first < pieces.size(); first += kMaxPiecesPerTransaction) {
+    emit_command({"MULTI"});
+    if (first == 0) emit_command({"DEL", record.key});
+    for (std::size_t i = first; i < std::min(pieces.size(), first + kMaxPiecesPerTransaction); ++i)
+      emit_command({"SETRANGE", record.key, std::to_string(pieces[i].offset), pieces[i].bytes});
+    if (record.expires_at_ms) emit_command({"PEXPIREAT", record.key, expiry_ms_text});
+    emit_command({"EXEC"});
+  }
+}
+
 // Calls `emit_command` with each Redis command that is needed to restore `record`. A large
 // collection is restored in several transactions. Each of them also sets the key's expiry time, if
 // any, so that clients never see the key without it.
@@ -108,6 +126,8 @@ inline void emit_record_commands(const backup::Record& record,
                ? emit_command({"SET", record.key, record.value, "PXAT", expiry_ms_text})
                : emit_command({"SET", record.key, record.value});
   }
+  if (record.type == backup::RecordType::kSparseString)
+    return emit_sparse_string_commands(record, expiry_ms_text, emit_command);
   backup::ElementReader element_reader(record);
   for (bool is_first_transaction = true, has_more_elements = true; has_more_elements;
        is_first_transaction = false) {

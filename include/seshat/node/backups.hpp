@@ -82,6 +82,7 @@ class BackupRecordReader {
     if (state->is_replica_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
+    cluster_version_ = state->cluster_version;
     if (!read_ownership(*snapshot_, key_ownership_)) return Error{"ERR storage failure"};
     backup::BackupInfo info;
     info.last_included_index = state->applied_index.value;
@@ -206,10 +207,38 @@ class BackupRecordReader {
   [[nodiscard]] bool append_string_record(backup::Record record, ValueType type,
                                           std::string& records) const {
     collections::String stored_string(*snapshot_, record.value, type == ValueType::kPagedString);
+    if (stored_string.is_paged() && try_append_sparse_record(record, records)) return true;
     record.value = stored_string.read(0, stored_string.size());
     backup::append_record(record, records);
     return stored_string.read_status() == Lookup::kFound;
   }
+  // Appends only the stored pages of a paged string. Returns false, and appends nothing, if they make up half of the string,
+  // can't be read, or may have to be restored by release 1.1.
+  [[nodiscard]] bool try_append_sparse_record(backup::Record record, std::string& records) const {
+    const auto header = collections::decode_tree_header(record.value);
+    if (!header || cluster_version_ < ClusterVersion::k1_2) return false;
+    const std::uint64_t max_bytes = header->root.count / 2;
+    const std::string prefix = row_key_prefix(collections::kPageRowPrefix, header->id);
+    std::string value;
+    backup::append_varint(header->root.count, value);
+    const Lookup lookup = snapshot_->scan(
+        prefix, prefix + '\xff', [&](std::string_view row_key, std::string_view page) {
+          const std::size_t zero_count = page.find_first_not_of('\0');
+          if (zero_count == page.npos) return true;
+          backup::append_varint(
+              read_big_endian(row_key.substr(prefix.size())) * collections::String::kPageBytes +
+                  zero_count,
+              value);
+          backup::append_length_prefixed(page.substr(zero_count), value);
+          return value.size() < max_bytes;
+        });
+    if (lookup != Lookup::kFound || value.size() >= max_bytes) return false;
+    record.type = backup::RecordType::kSparseString;
+    record.value = value;
+    backup::append_record(record, records);
+    return true;
+  }
+
   // Appends one backup record with the next items of a stream.
   // Returns whether the stream needs more records.
   [[nodiscard]] Result<bool> append_stream_record(backup::Record record, std::string& records) {
@@ -261,6 +290,7 @@ class BackupRecordReader {
   ChangedUsers unsent_acl_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
+  ClusterVersion cluster_version_ = ClusterVersion::k1_0;
   // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership key_ownership_;
   std::size_t next_function_library_index_ = 0;
