@@ -390,7 +390,7 @@ class RdbWriter final : public RecordSink {
     }
     if (record.expires_at_ms) {
       buffer_ += '\xfc';
-      append_little_endian(buffer_, *record.expires_at_ms, 8);
+      append_little_endian(buffer_, std::min(*record.expires_at_ms, kLatestExpiryMs), 8);
     }
     buffer_ += rdb_type_byte(record.type);
     append_rdb_string(record.key, buffer_);

@@ -60,6 +60,8 @@ enum class RecordType : std::uint8_t {
 }
 
 inline constexpr std::uint32_t kMaxDatabaseCount = 1024;
+// The latest expiry time that a command can name. RESTORE of release 1.1 could store a later one.
+inline constexpr std::uint64_t kLatestExpiryMs = (std::uint64_t{1} << 63) - 1;
 
 // One item of a backup: a key, a chunk of a large collection, a function library or an ACL user. A
 // Record does not own its bytes. See RecordSource::next() and take_record() for their lifetime.

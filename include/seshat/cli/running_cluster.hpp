@@ -119,8 +119,8 @@ inline void emit_record_commands(const backup::Record& record,
   }
   if (record.type == backup::RecordType::kLibrary)
     return emit_command({"FUNCTION", "LOAD", "REPLACE", record.value});
-  const std::string expiry_ms_text =
-      std::to_string(std::max<std::uint64_t>(record.expires_at_ms.value_or(0), 1));
+  const std::string expiry_ms_text = std::to_string(
+      std::clamp<std::uint64_t>(record.expires_at_ms.value_or(0), 1, backup::kLatestExpiryMs));
   if (record.type == backup::RecordType::kString) {
     return record.expires_at_ms
                ? emit_command({"SET", record.key, record.value, "PXAT", expiry_ms_text})

@@ -634,6 +634,8 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options,
   if (options.ttl_ms != 0) {
     const std::uint64_t base_time_ms = options.is_ttl_absolute ? 0 : call.keyspace->now_ms();
     expires_at_ms = base_time_ms + static_cast<std::uint64_t>(options.ttl_ms);
+    if (call.keyspace->cluster_version() >= ClusterVersion::k1_2)
+      expires_at_ms = std::min(*expires_at_ms, backup::kLatestExpiryMs);
   }
   (void)call.keyspace->erase(call.args[1]);
   if (!expires_at_ms || *expires_at_ms > call.keyspace->expiry_cutoff_ms()) {
