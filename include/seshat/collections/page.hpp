@@ -77,11 +77,6 @@ struct Page {
 void encode(const Page& page, std::string& out);
 // Decodes `bytes` into `page`. Returns false if the bytes are damaged.
 [[nodiscard]] bool decode(std::string_view bytes, Page& page);
-// Overwrites the element count of `child` in the encoded page `bytes`. `child` must have been
-// decoded from that page. Returns false and changes nothing if the new count needs a varint of a
-// different length.
-[[nodiscard]] bool try_patch_subtree_element_count(const Entry& child, std::uint64_t count,
-                                                   std::string& bytes);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
@@ -275,15 +270,6 @@ inline void encode(const Page& page, std::string& out) {
   }
   page.entries.resize(decoded_count);
   return !in.failed();
-}
-
-inline bool try_patch_subtree_element_count(const Entry& child, std::uint64_t count,
-                                            std::string& bytes) {
-  if (varint_size_bytes(child.count) != varint_size_bytes(count)) return false;
-  char* const separator = bytes.data() + (child.key.data() - bytes.data());
-  (void)write_varint(separator - varint_size_bytes(child.key.size()) - varint_size_bytes(count),
-                     count);
-  return true;
 }
 
 }  // namespace seshat::collections

@@ -27,6 +27,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/collections/encoded_page.hpp"
 #include "seshat/collections/page.hpp"
 #include "seshat/collections/page_rows.hpp"
 
@@ -97,12 +98,11 @@ class Tree {
   // One page on the search path from the root to a leaf.
   struct PathNode {
     std::uint64_t page_number = 0;
-    std::string encoded_page = {};
+    EncodedPage encoded = {};     // for searches, and for changes of one element
+    std::size_t entry_index = 0;  // index of the entry that the search path goes through
+    // For all other work. It points into `encoded`, or into `bytes` after read_page().
     Page page = {};
-    std::size_t entry_index = 0;  // index of the entry in `page` that the search path goes through
-    // Whether `encoded_page` is the current encoding of `page`. Only load_page_into_path() sets
-    // this flag to true.
-    bool is_encoding_current = false;
+    std::string bytes = {};
   };
 
   // Buffers that pass from a destroyed Tree to the next Tree on the same thread. Without them,
@@ -126,8 +126,11 @@ class Tree {
   bool load_page_into_path(std::size_t depth, std::uint64_t page_number);
   // Reads and decodes page `page_number` into `node`. Returns false on failure.
   bool read_page(std::uint64_t page_number, PathNode& node);
-  bool decode_page(PathNode& node);
-  // Encodes the node's page if necessary, and writes the page's row.
+  // Sets `page` in each node of search_path_.
+  void decode_search_path() {
+    for (PathNode& node : search_path_) (void)decode(node.encoded.bytes(), node.page);
+  }
+  // Encodes the node's page, and writes the page's row.
   void write_page(PathNode& node);
   // Compares the entry's key with `key`, like strcmp().
   [[nodiscard]] int compare_key(const Entry& entry, std::string_view key);
@@ -138,6 +141,9 @@ class Tree {
   // Searches like descend_to_key(), but reuses the leaf of a preceding find() if possible.
   bool seek(std::string_view key);
   bool descend_to_rank(std::uint64_t rank);
+  [[nodiscard]] Entry entry_at_search_position() const {
+    return search_path_.back().encoded.entry(search_path_.back().entry_index);
+  }
   // Returns the element that the last search found. Returns an empty element if the search found
   // nothing, or if a read failed.
   [[nodiscard]] Element found_element();
@@ -147,6 +153,10 @@ class Tree {
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t overflow_page_number);
+  // Changes the leaf at the search position, as EncodedPage::splice() does, and rebalances the tree.
+  void splice_leaf(bool removes_entry, const Entry* new_entry);
+  // Returns whether no page must be split, merged or encoded again after a change of the leaf.
+  [[nodiscard]] bool keeps_shape(std::int64_t count_delta) const;
   // Inserts an element at the position that the last search has left in `search_path_`.
   void insert_at_search_position(std::string_view key, std::string_view value);
   // Replaces the value of the element that `search_path_` points to.
@@ -174,12 +184,6 @@ class Tree {
   // `recheck_whole_path` is set, every page on the path is encoded and checked again, even if
   // `count_delta` is 0.
   void write_leaf_and_rebalance(std::int64_t count_delta, bool recheck_whole_path = false);
-  static void set_subtree_element_count(PathNode& parent, std::uint64_t count) {
-    Entry& child = parent.page.entries[parent.entry_index];
-    parent.is_encoding_current = parent.is_encoding_current &&
-                                 try_patch_subtree_element_count(child, count, parent.encoded_page);
-    child.count = count;
-  }
   void remove_empty_page(std::size_t depth);
   // Splits the page search_path_[depth] in two. `changed_entry_index` is the position of the entry
   // that made the page grow.
@@ -189,6 +193,11 @@ class Tree {
                                                std::size_t changed_entry_index) const;
   // Returns the key that separates two neighboring entries after a page split.
   [[nodiscard]] std::string_view make_separator_key(const Entry& left, const Entry& right);
+  // Estimates from the numbers of elements whether a small page and its sibling fit into one page.
+  [[nodiscard]] static bool may_fit_with_sibling(std::size_t page_bytes, std::uint64_t count,
+                                                 std::uint64_t sibling_count) {
+    return sibling_count <= (kMaxMergedPageBytes - page_bytes) * count / page_bytes;
+  }
   bool try_merge_with_sibling(std::size_t depth);
   void collapse_root();
   // Removes `count` elements, starting at `first_rank`, from the subtree at `page_number`.
@@ -236,7 +245,8 @@ inline Tree::~Tree() {
   constexpr std::size_t kMaxBufferPoolSize = 2;  // a sorted set has two trees
   constexpr std::size_t kMaxPooledBufferBytes = 16 * kPageSplitThresholdBytes;
   std::size_t total_capacity_bytes = page_buffer_.capacity();
-  for (const PathNode& node : search_path_) total_capacity_bytes += node.encoded_page.capacity();
+  for (const PathNode& node : search_path_)
+    total_capacity_bytes += node.encoded.bytes().capacity() + node.bytes.capacity();
   if (page_rows_.failed() || total_capacity_bytes > kMaxPooledBufferBytes ||
       thread_local_buffer_pool().size() == kMaxBufferPoolSize)
     return;
@@ -247,14 +257,8 @@ inline Tree::~Tree() {
 
 inline bool Tree::read_page(std::uint64_t page_number, PathNode& node) {
   node.page_number = page_number;
-  node.is_encoding_current = false;
-  return page_rows_.read(page_number, node.encoded_page) && decode_page(node);
-}
-
-inline bool Tree::decode_page(PathNode& node) {
-  if (!node.is_encoding_current &&
-      (!decode(node.encoded_page, node.page) || node.page.entries.empty()))
-    return page_rows_.fail();
+  if (!page_rows_.read(page_number, node.bytes)) return false;
+  if (!decode(node.bytes, node.page) || node.page.entries.empty()) return page_rows_.fail();
   return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
 }
 
@@ -267,16 +271,13 @@ inline bool Tree::load_page_into_path(std::size_t depth, std::uint64_t page_numb
   if (depth == search_path_.size()) append_path_node();
   PathNode& node = search_path_[depth];
   node.page_number = page_number;
-  node.is_encoding_current = node.is_encoding_current && node.encoded_page == page_buffer_;
-  if (!node.is_encoding_current) node.encoded_page.swap(page_buffer_);
-  node.is_encoding_current = decode_page(node);
-  if (node.page.is_leaf()) search_path_.resize(depth + 1);
-  return node.is_encoding_current;
+  if (!node.encoded.load(page_buffer_)) return page_rows_.fail();
+  if (node.encoded.is_leaf()) search_path_.resize(depth + 1);
+  return page_rows_.try_charge_work(node.encoded.entry_count() * kWorkPerElementDecode);
 }
 
 inline void Tree::write_page(PathNode& node) {
   (void)page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
-  if (node.is_encoding_current) return page_rows_.write(node.page_number, node.encoded_page);
   if (!node.page.is_leaf()) node.page.entries.front().key = {};
   encode(node.page, page_buffer_);
   page_rows_.write(node.page_number, page_buffer_);
@@ -311,16 +312,14 @@ inline bool Tree::descend_to_key(std::string_view key) {
   for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
-    if (node.page.is_leaf()) {
+    if (node.encoded.is_leaf()) {
       find_in_leaf(key);
       return !page_rows_.failed();
     }
-    const std::vector<Entry>& entries = node.page.entries;
-    const auto next_child = std::partition_point(
-        entries.begin() + 1, entries.end(), [&](const Entry& entry) { return entry.key <= key; });
-    node.entry_index = static_cast<std::size_t>(next_child - entries.begin()) - 1;
-    for (std::size_t i = 0; i < node.entry_index; ++i) search_position_rank_ += entries[i].count;
-    page_number = entries[node.entry_index].page_number;
+    node.entry_index =
+        node.encoded.partition_point(1, [&](const Entry& entry) { return entry.key <= key; }) - 1;
+    search_position_rank_ += node.encoded.elements_before(node.entry_index);
+    page_number = node.encoded.entry(node.entry_index).page_number;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -329,13 +328,11 @@ inline bool Tree::descend_to_key(std::string_view key) {
 // leaf to search_position_rank_.
 inline void Tree::find_in_leaf(std::string_view key) {
   PathNode& leaf = search_path_.back();
-  const std::vector<Entry>& entries = leaf.page.entries;
-  const auto entry_it =
-      std::partition_point(entries.begin(), entries.end(),
-                           [&](const Entry& entry) { return compare_key(entry, key) < 0; });
-  leaf.entry_index = static_cast<std::size_t>(entry_it - entries.begin());
+  leaf.entry_index = leaf.encoded.partition_point(
+      0, [&](const Entry& entry) { return compare_key(entry, key) < 0; });
   search_position_rank_ += leaf.entry_index;
-  has_found_element_ = entry_it != entries.end() && compare_key(*entry_it, key) == 0;
+  has_found_element_ = leaf.entry_index != leaf.encoded.entry_count() &&
+                       compare_key(leaf.encoded.entry(leaf.entry_index), key) == 0;
 }
 
 // Searches for `key`. Reuses the leaf of the preceding find() if possible. So ascending searches
@@ -343,8 +340,9 @@ inline void Tree::find_in_leaf(std::string_view key) {
 inline bool Tree::seek(std::string_view key) {
   if (!std::exchange(can_reuse_search_path_, false) || search_path_.empty())
     return descend_to_key(key);
-  const std::vector<Entry>& entries = search_path_.back().page.entries;
-  if (compare_key(entries.front(), key) > 0 || compare_key(entries.back(), key) < 0) {
+  const EncodedPage& leaf = search_path_.back().encoded;
+  if (compare_key(leaf.entry(0), key) > 0 ||
+      compare_key(leaf.entry(leaf.entry_count() - 1), key) < 0) {
     return descend_to_key(key);
   }
   search_position_rank_ -= search_path_.back().entry_index;
@@ -360,19 +358,15 @@ inline bool Tree::descend_to_rank(std::uint64_t rank) {
   for (std::uint64_t depth = 0, page_number = root_.page_number; page_number != 0; ++depth) {
     if (!load_page_into_path(depth, page_number)) return false;
     PathNode& node = search_path_[depth];
-    const std::vector<Entry>& entries = node.page.entries;
-    if (node.page.is_leaf()) {
-      if (rank > entries.size()) return page_rows_.fail();
+    if (node.encoded.is_leaf()) {
+      if (rank > node.encoded.entry_count()) return page_rows_.fail();
       node.entry_index = static_cast<std::size_t>(rank);
-      has_found_element_ = node.entry_index < entries.size();
+      has_found_element_ = node.entry_index < node.encoded.entry_count();
       return true;
     }
-    for (node.entry_index = 0;
-         node.entry_index + 1 < entries.size() && rank >= entries[node.entry_index].count;
-         ++node.entry_index) {
-      rank -= entries[node.entry_index].count;
-    }
-    page_number = entries[node.entry_index].page_number;
+    node.entry_index = node.encoded.child_with_rank(rank);
+    rank -= node.encoded.elements_before(node.entry_index);
+    page_number = node.encoded.entry(node.entry_index).page_number;
   }
   return search_path_.empty() || page_rows_.fail();
 }
@@ -385,8 +379,7 @@ inline Tree::SearchResult Tree::find(std::string_view key) {
 
 inline Element Tree::found_element() {
   if (!has_found_element_ || page_rows_.failed()) return {};
-  const PathNode& leaf = search_path_.back();
-  return load_element(leaf.page.entries[leaf.entry_index], element_buffer_);
+  return load_element(entry_at_search_position(), element_buffer_);
 }
 
 template <class Visit>
@@ -477,31 +470,64 @@ inline bool Tree::erase(std::string_view key) {
 
 inline void Tree::insert_at_search_position(std::string_view key, std::string_view value) {
   const Entry entry = make_leaf_entry(key, value, 0);
-  if (search_path_.empty()) {
-    PathNode& leaf = append_path_node();
-    leaf.page_number = root_.page_number = page_rows_.allocate_page();
-  }
-  PathNode& leaf = search_path_.back();
-  leaf.page.entries.insert(
-      leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index), entry);
+  if (!search_path_.empty()) return splice_leaf(false, &entry);
+  PathNode& leaf = append_path_node();
+  leaf.page_number = root_.page_number = page_rows_.allocate_page();
+  leaf.page.entries = {entry};
   write_leaf_and_rebalance(1);
 }
 
 inline void Tree::replace_at_search_position(std::string_view value) {
-  PathNode& leaf = search_path_.back();
-  Entry& entry = leaf.page.entries[leaf.entry_index];
+  Entry entry = entry_at_search_position();
   const std::string_view key = load_element(entry, replace_buffer_).key;
   if (page_rows_.failed()) return;
   entry = make_leaf_entry(key, value, entry.page_number);
-  write_leaf_and_rebalance(0);
+  splice_leaf(true, &entry);
 }
 
 inline void Tree::erase_at_search_position() {
+  const std::uint64_t overflow_page_number = entry_at_search_position().page_number;
+  if (overflow_page_number != 0) page_rows_.erase(overflow_page_number);
+  splice_leaf(true, nullptr);
+}
+
+// Writes the same rows, and charges the same work, as write_leaf_and_rebalance() would.
+inline void Tree::splice_leaf(bool removes_entry, const Entry* new_entry) {
   PathNode& leaf = search_path_.back();
-  const auto entry_it = leaf.page.entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index);
-  if (entry_it->page_number != 0) page_rows_.erase(entry_it->page_number);
-  leaf.page.entries.erase(entry_it);
-  write_leaf_and_rebalance(-1);
+  leaf.encoded.splice(leaf.entry_index, removes_entry, new_entry, page_buffer_);
+  const std::int64_t count_delta = (new_entry != nullptr ? 1 : 0) - (removes_entry ? 1 : 0);
+  if (!keeps_shape(count_delta)) {
+    decode_search_path();
+    return write_leaf_and_rebalance(count_delta);
+  }
+  root_.count += static_cast<std::uint64_t>(count_delta);
+  for (auto node = search_path_.rbegin(); node != search_path_.rend(); ++node) {
+    if (!node->encoded.is_leaf())
+      node->encoded.add_to_count(node->entry_index, static_cast<std::uint64_t>(count_delta));
+    (void)page_rows_.try_charge_work(node->encoded.entry_count() * kWorkPerElementDecode);
+    page_rows_.write(node->page_number, node->encoded.bytes());
+    if (count_delta == 0) return;
+  }
+}
+
+inline bool Tree::keeps_shape(std::int64_t count_delta) const {
+  for (std::size_t depth = 0; depth < search_path_.size(); ++depth) {
+    const EncodedPage& page = search_path_[depth].encoded;
+    const std::size_t page_bytes = page.bytes().size();
+    if (page.entry_count() < 2 || page_bytes > kPageSplitThresholdBytes) return false;
+    if (!page.is_leaf() && !page.can_add_to_count(search_path_[depth].entry_index,
+                                                  static_cast<std::uint64_t>(count_delta)))
+      return false;
+    if (depth == 0 || page_bytes >= kPageMergeThresholdBytes) continue;
+    const PathNode& parent = search_path_[depth - 1];
+    const bool is_last_child = parent.entry_index + 1 == parent.encoded.entry_count();
+    const Entry sibling =
+        parent.encoded.entry(is_last_child ? parent.entry_index - 1 : parent.entry_index + 1);
+    const std::uint64_t count =
+        parent.encoded.entry(parent.entry_index).count + static_cast<std::uint64_t>(count_delta);
+    if (may_fit_with_sibling(page_bytes, count, sibling.count)) return false;
+  }
+  return true;
 }
 
 // ---- Changing many elements
@@ -530,6 +556,16 @@ inline std::uint64_t Tree::put_many(std::span<const Element> elements) {
 }
 
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
+  // With a longer key, the comparisons below may read a row, which counts as work on all replicas.
+  if (elements.size() == 1 && elements.front().key.size() < kInlineKeyPrefixBytes) {
+    const auto [key, value] = elements.front();
+    const Entry old_entry = has_found_element_ ? entry_at_search_position() : Entry();
+    if (has_found_element_ && has_same_inline_value(old_entry, value)) return 1;
+    const Entry entry = make_leaf_entry(key, value, old_entry.page_number);
+    splice_leaf(has_found_element_, &entry);
+    return 1;
+  }
+  decode_search_path();
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
@@ -567,7 +603,7 @@ inline void Tree::insert_many_at(std::uint64_t rank, std::span<const Element> el
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_rank(rank)) {
     std::size_t inserted_count = 1;
-    if (search_path_.empty()) {
+    if (search_path_.empty() || elements.size() == 1) {
       insert_at_search_position(elements.front().key, elements.front().value);
     } else {
       inserted_count = insert_in_leaf(elements);
@@ -579,6 +615,7 @@ inline void Tree::insert_many_at(std::uint64_t rank, std::span<const Element> el
 
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
+  decode_search_path();
   PathNode& leaf = search_path_.back();
   std::size_t leaf_size_bytes = leaf.page.size_bytes();
   std::vector<Entry> new_entries;
@@ -606,6 +643,12 @@ inline std::uint64_t Tree::erase_many(std::span<const std::string_view> keys) {
 
 inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased_count) {
+  if (keys.size() == 1 && keys.front().size() < kInlineKeyPrefixBytes) {  // see put_in_leaf()
+    erased_count += has_found_element_ ? 1 : 0;
+    if (has_found_element_) erase_at_search_position();
+    return 1;
+  }
+  decode_search_path();
   PathNode& leaf = search_path_.back();
   std::vector<Entry>& entries = leaf.page.entries;
   const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
@@ -637,9 +680,7 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool rechec
   std::size_t changed_entry_index = search_path_.back().entry_index;
   for (std::size_t depth = search_path_.size(); depth-- > 0;) {
     PathNode& node = search_path_[depth];
-    if (recheck_whole_path || node.page.is_leaf()) node.is_encoding_current = false;
-    const std::size_t page_size_bytes =
-        node.is_encoding_current ? node.encoded_page.size() : node.page.size_bytes();
+    const std::size_t page_size_bytes = node.page.size_bytes();
     const std::size_t min_entries_to_split = node.page.is_leaf() ? 2 : kMinChildrenToSplitInnerPage;
     if (node.page.entries.empty()) {
       remove_empty_page(depth);
@@ -654,7 +695,8 @@ inline void Tree::write_leaf_and_rebalance(std::int64_t count_delta, bool rechec
     } else {
       write_page(node);
       if (depth == 0) break;
-      set_subtree_element_count(search_path_[depth - 1], node.page.element_count());
+      PathNode& parent = search_path_[depth - 1];
+      parent.page.entries[parent.entry_index].count = node.page.element_count();
       if (count_delta == 0 && !recheck_whole_path) return;
       changed_entry_index = search_path_[depth - 1].entry_index;
       continue;
@@ -702,7 +744,6 @@ inline std::size_t Tree::choose_split_index(std::size_t depth,
 
 inline void Tree::split_page(std::size_t depth, std::size_t changed_entry_index) {
   PathNode& left = search_path_[depth];
-  left.is_encoding_current = false;
   std::vector<Entry>& entries = left.page.entries;
   const auto split_index =
       static_cast<std::ptrdiff_t>(choose_split_index(depth, changed_entry_index));
@@ -755,16 +796,14 @@ inline bool Tree::try_merge_with_sibling(std::size_t depth) {
   const std::size_t left_index = is_last_child ? parent.entry_index - 1 : parent.entry_index;
   const Entry& sibling_entry = siblings[is_last_child ? left_index : left_index + 1];
   const std::size_t page_size_bytes = node.page.size_bytes();
-  const std::uint64_t free_bytes_times_element_count =
-      (kMaxMergedPageBytes - page_size_bytes) * node.page.element_count();
-  if (sibling_entry.count > free_bytes_times_element_count / page_size_bytes) return false;
+  if (!may_fit_with_sibling(page_size_bytes, node.page.element_count(), sibling_entry.count))
+    return false;
   PathNode sibling;
   if (!read_page(sibling_entry.page_number, sibling) || sibling.page.level != node.page.level)
     return false;
   if (page_size_bytes + sibling.page.size_bytes() + siblings[left_index + 1].key.size() >
       kMaxMergedPageBytes)
     return false;
-  node.is_encoding_current = false;
   PathNode& left = is_last_child ? sibling : node;
   PathNode& right = is_last_child ? node : sibling;
   if (!right.page.is_leaf()) right.page.entries.front().key = siblings[left_index + 1].key;
@@ -807,8 +846,13 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
   if (!erase_in_subtree(root_.page_number, first_rank, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
-  if (first_rank > 0 && descend_to_rank(first_rank - 1)) write_leaf_and_rebalance(0, true);
-  if (first_rank < root_.count && descend_to_rank(first_rank)) write_leaf_and_rebalance(0, true);
+  const auto rebalance_at = [this](std::uint64_t rank) {
+    if (!descend_to_rank(rank)) return;
+    decode_search_path();
+    write_leaf_and_rebalance(0, true);
+  };
+  if (first_rank > 0) rebalance_at(first_rank - 1);
+  if (first_rank < root_.count) rebalance_at(first_rank);
 }
 
 // Removes a range of elements from the subtree at `page_number`, which must not become empty.
