@@ -65,7 +65,7 @@ def test_keys_stay_ready_while_postgresql_cannot_start(start_cluster):
         cluster.write_configs()
         node.start()
         require(lambda node=node: node.page("/keys"), "it serves keys")
-        assert node is not nodes[0] or not node.page("/ready")
+        assert node is not nodes[0] or not eventually(lambda node=node: node.page("/ready"), 17)
     require(lambda: all(node.page("/ready") and not node.page("/sql") for node in nodes), "all nodes are ready for keys")
 
 

@@ -77,7 +77,9 @@ class LoginAuthorizer {
         OR pg_has_role(usesysid, datdba, 'USAGE') OR EXISTS (SELECT FROM aclexplode(datacl)
           WHERE privilege_type = 'CONNECT' AND pg_has_role(usesysid, nullif(grantee, 0), 'USAGE'))
         OR NOT ARRAY[usesysid, datdba] && ARRAY)sql" +
-        postgres::role_family_sql("oid" + is_managed) +
+        postgres::role_family_sql("(oid" + is_managed +
+                                  " OR oid IN (SELECT member FROM pg_auth_members WHERE roleid = "
+                                  "to_regrole('seshat_groups')))") +
         ", pg_has_role(usesysid, 'seshat_keys', 'USAGE'), " +
         postgres::allowed_session_condition_sql() + ", rolsuper OR usesysid" + is_managed +
         ", CASE WHEN is_operator AND datdba <> 10 THEN concat_ws('_', 'seshat', usesysid, datdba) "

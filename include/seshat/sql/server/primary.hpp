@@ -32,6 +32,14 @@ class PrimaryServices {
     const Result<void> upgraded = postgres::upgrade_roles_and_template0(
         environment.home, **control_connection, environment.needs_schema_everywhere);
     if (!upgraded) return upgraded.error();
+    // Background workers, such as pg_cron's, use this role in users' databases.
+    if (const Result<void> altered =
+            (*control_connection)
+                ->execute("SET LOCAL lock_timeout = '1s'; ALTER ROLE seshat_admin SET search_path "
+                          "= pg_catalog, pg_temp");
+        !altered)
+      environment.logger.error("the search path of seshat_admin was not set",
+                               {{"reason", altered.error().text}});
     if (!admin_password.empty()) {
       const auto made = RoleAdministration(environment.home, **control_connection, {}, "postgres")
                             .make_administrator(admin_password);

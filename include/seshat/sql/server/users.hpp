@@ -155,8 +155,6 @@ inline Result<std::string> RoleAdministration::make_administrator(const std::str
           postgres::role_family_sql("oid IN " + std::string(postgres::kSeshatCreatedRolesQuery)) +
           R"sql( WHERE oid >= 16384 AND NOT rolbypassrls;  -- not the operators and stand-ins
     END IF;
-    -- Background workers, such as pg_cron's, use this role in users' databases.
-    ALTER ROLE seshat_admin SET search_path = pg_catalog, pg_temp;
     -- A role with a privilege can't be dropped, as pg_dumpall --clean would do.
     GRANT TEMPORARY ON DATABASE template0 TO seshat_keys, seshat_users, seshat_readers, seshat_groups,
       seshat_operator, seshat_stand_ins, seshat_nobody;
@@ -194,6 +192,12 @@ inline Result<std::string> RoleAdministration::make(const std::string& kind,
 inline Result<std::string> RoleAdministration::make_user(const std::string& password) {
   Reply reply = make("user", password,
                      R"sql(
+    IF who.oid IS NULL AND name = 'app' THEN
+      who.kind := 'user';
+      who.is_privileged := )sql" +
+                         postgres::is_privileged_sql("to_regrole('seshat_local')") + ";" +
+                         kRefusePrivilegedSql + R"sql(
+    END IF;
     IF who.oid IS NULL THEN
       EXECUTE format(CASE WHEN name = 'app' AND EXISTS (SELECT FROM pg_auth_members
           WHERE member = to_regrole('seshat_local') AND roleid = 'seshat_users'::regrole)
