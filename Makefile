@@ -2,6 +2,7 @@
 #
 #   make TLS=no             without OpenSSL, and so without TLS for clients or cluster.secret
 #   make HTTP=no            without libmicrohttpd, and so without metrics, health probes and the live page
+#   make JEMALLOC=no        with the system's malloc, even if jemalloc is installed
 #   make LUA=no             without Lua, and so without scripts (EVAL)
 #   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
 #   make CXX=clang++        another compiler (g++ 12 or clang 14 and newer); objects in build/clang
@@ -127,7 +128,7 @@ ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
 # The file is made again when a package is added, too. Its .pc file has the old date of the package.
-PC_FILES   := $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++, \
+PC_FILES   := $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++ jemalloc, \
                 $(addsuffix /$p.pc,/usr/lib*/pkgconfig /usr/lib/*/pkgconfig /usr/share/pkgconfig \
                   /usr/local/*/pkgconfig /opt/homebrew/*/pkgconfig $(subst :, ,$(PKG_CONFIG_PATH)))))
 PKG_SEARCH := $(strip $(PKG_CONFIG) $(PKG_CONFIG_LIBDIR) $(PC_FILES))
@@ -150,6 +151,9 @@ LUA_CFLAGS := -I$(B)/lua/include
 LUA_LIBS   := $(B)/lua/libseshat-lua.a
 endif
 LUA ?= $(if $(LUA_LIBS),yes,no)
+# Only the program uses jemalloc. The library leaves that choice to its user, and sanitizers have their own allocator.
+JEMALLOC  ?= $(if $(filter release optimized,$(VARIANT)),yes,no)
+ALLOCATOR := $(if $(filter yes,$(JEMALLOC)),$(JEMALLOC_LIBS))
 
 # Except on Debian 12, nanopb's headers have a folder of their own.
 NANOPB_CFLAGS ?= $(addprefix -isystem ,$(wildcard /usr/include/nanopb /usr/local/include/nanopb \
@@ -234,7 +238,7 @@ $(shell find $(B) -name '*.warn' -size +0 2>/dev/null | while read -r w; do rm -
 endif
 
 FLAGS_ID = $(strip $(CXX) $(CXX_VERSION) | $(CXX_FLAGS))
-LINK_ID  = $(LDFLAGS) | $(LINK_LIBS) $(CATCH_LIBS)
+LINK_ID  = $(LDFLAGS) | $(LINK_LIBS) $(CATCH_LIBS) $(ALLOCATOR)
 
 define TOOLCHAIN_PROBE
 #if defined(__clang__) ? __clang_major__ < 14 : __GNUC__ < 12
@@ -357,7 +361,7 @@ NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-d
             https://www.lua.org/ftp/lua-5.1.5.tar.gz in this folder
 
 $(B)/seshat: $(call objects,$(DAEMON_SRCS)) $(B)/link-flags
-	$(call link,$(LINK_LIBS))
+	$(call link,$(ALLOCATOR) $(LINK_LIBS))
 	@$(if $(filter yes,$(LUA)),,echo "$(NO_LUA)")
 $(CORE_BIN): $(call objects,$(CORE_UNITY)) $(MAIN_O) $(UNITS_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))

@@ -7,7 +7,7 @@ usage() {
 usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [--with-node] [--with-apps] [--dry-run]
 
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC and toml++; where they are
-                packaged, also OpenSSL, libmicrohttpd and Lua 5.1, which are optional
+                packaged, also OpenSSL, libmicrohttpd, jemalloc and Lua 5.1, which are optional
   --run         also what `make run` and `make cluster` need: redis-cli and Python
   --test        also what `make test` needs: Catch2 and pytest
   --check       also what `make check` needs: redis-py, hiredis, clang's tools, valgrind (the default)
@@ -24,7 +24,7 @@ END
 
 # package, or package=command if the command is enough, however it was installed
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
-  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev libnanopb-dev nanopb liblua5.1-0-dev)
+  libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev libnanopb-dev nanopb liblua5.1-0-dev libjemalloc-dev)
 run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2 python3-pytest python3-pytest-xdist)
 check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++

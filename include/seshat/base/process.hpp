@@ -18,6 +18,7 @@
 #ifndef SESHAT_BASE_PROCESS_HPP
 #define SESHAT_BASE_PROCESS_HPP
 
+#include <dlfcn.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -140,6 +141,10 @@ inline void limit_malloc_arenas() {
 // threads have to wait.
 inline void release_free_memory() {
 #if defined(__GLIBC__)
+  // The program may use jemalloc instead. Its arena 4096 stands for all arenas.
+  using Control = int(const char*, void*, std::size_t*, void*, std::size_t);
+  if (auto* const control = reinterpret_cast<Control*>(::dlsym(RTLD_DEFAULT, "mallctl")))
+    (void)control("arena.4096.purge", nullptr, nullptr, nullptr, 0);
   (void)malloc_trim(0);
 #endif
 }
