@@ -18,6 +18,24 @@ def test_the_largest_values_of_applications_are_restored(start_cluster):
     check_restore(cluster.await_writer().port, "--applications")
 
 
+def test_a_sparse_string_stays_sparse(start_cluster, folder):
+    source, target = (cluster.await_newest_version() or cluster.await_writer() for cluster in [start_cluster(1, "--applications") for _ in range(2)])
+    with client(source.port) as call:
+        for i in range(40):
+            call("SETBIT", f"high{i}", 128_000_000, 1)
+            call("SETBIT", "many", i * 1_000_003, 1)
+        call("SETBIT", "many", 50_000_000, 0)
+        call("PEXPIREAT", "many", 2**50)
+        call("SET", "short", "value")
+        call("RESTORE", "late", 2**63 - 1, call("DUMP", "short")[1])
+    done(source.seshat("backup", folder / "file"))
+    assert (folder / "file").stat().st_size < 2000
+    done(seshat("restore", folder / "file", "--into", f"{HOST}:{target.port}"))
+    for words in ("GET many", "PEXPIRETIME many", "BITPOS high7 1", "PEXPIRETIME late"):
+        assert ask(target.port, *words.split()) == ask(source.port, *words.split())
+    assert sum(file.stat().st_size for file in target.data.rglob("*")) < 5_000_000
+
+
 def test_a_restricted_default_user_stays_restricted(start_cluster, folder):
     node, restored = start_cluster(1).await_writer(), Node(1, folder)
     ask(node.port, "SET", "key", "value")

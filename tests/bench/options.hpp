@@ -34,9 +34,10 @@ struct Options {
   std::size_t value_size_bytes = 256;
   std::uint64_t warm_up_ms = 1000;
   std::uint64_t duration_ms = 5000;
-  std::uint64_t count = 0;  // not 0: so many requests, keys in turn, all of them measured
-  std::uint64_t rate = 0;   // not 0: at most so many requests a second, of all clients together
-  std::uint64_t seed = 1;   // of keys and values
+  std::uint64_t count = 0;      // not 0: so many requests, keys in turn, all of them measured
+  std::uint64_t first_key = 0;  // with `count`
+  std::uint64_t rate = 0;       // not 0: at most so many requests a second, of all clients together
+  std::uint64_t seed = 1;       // of keys and values
   std::uint64_t proxy_port = 0;  // not 0: no load, but a proxy (delay.hpp)
   std::uint64_t delay_us = 0;
   std::vector<std::string> pids;  // the servers' processes, whose CPU time is read
@@ -51,7 +52,7 @@ inline constexpr std::string_view kUsage =
   --connections 8                etcd: HTTP/2 connections that the clients share, at most
   --keys 10000 --key-size 32 --value-size 256 --seed 1
   --warm-up-ms 1000 --duration-ms 5000
-  --count 0                      not 0: so many requests instead, each key in turn
+  --count 0 --first-key 0        not 0: so many requests instead, each key in turn
   --rate 0                       resp only; not 0: at most so many requests a second
   --proxy-port 0 --delay-us 0    not 0: make no load, but pass connections on to --addr, with a delay each way
 Prints one object of JSON. Exit codes: 0 done, 1 failed, 2 bad usage.
@@ -82,6 +83,7 @@ class Workload {
   std::mt19937_64 random_;
   const std::uint64_t keys_;
   const std::uint64_t count_;
+  const std::uint64_t first_key_;
   const std::size_t value_size_bytes_;
   std::uint64_t sent_ = 0;
   std::string key_;
@@ -174,6 +176,7 @@ inline Options parse_options(const std::vector<std::string>& words) {
       {"--warm-up-ms", number(options.warm_up_ms)},
       {"--duration-ms", number(options.duration_ms)},
       {"--count", number(options.count)},
+      {"--first-key", number(options.first_key)},
       {"--rate", number(options.rate)},
       {"--proxy-port", number(options.proxy_port)},
       {"--delay-us", number(options.delay_us)},
@@ -193,6 +196,7 @@ inline Workload::Workload(const Options& options)
     : random_(options.seed),
       keys_(options.keys),
       count_(options.count),
+      first_key_(options.first_key),
       value_size_bytes_(options.value_size_bytes),
       key_(options.key_size_bytes, '0') {
   key_.replace(0, 4, "key:");
@@ -203,7 +207,7 @@ inline Workload::Workload(const Options& options)
 }
 
 inline std::string_view Workload::next_key() {
-  std::uint64_t number = count_ != 0 ? sent_ % keys_ : random_() % keys_;
+  std::uint64_t number = count_ != 0 ? (first_key_ + sent_) % keys_ : random_() % keys_;
   ++sent_;
   for (std::size_t at = key_.size(); at > 4; --at, number /= 10) {
     key_[at - 1] = static_cast<char>('0' + number % 10);

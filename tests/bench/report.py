@@ -212,6 +212,8 @@ COLOURS = {
     "redis-aof": "#8a6d1f",
     "redis": "#6b7280",
     # The series of scripts/bench scale.
+    "kvrocks": "#1d70b7",
+    "kvrocks-blob": "#2a9d8f",
     "set": "#c1121f",
     "get": "#1d70b7",
 }

@@ -83,6 +83,9 @@ def check_redis_port(node, shop):
         contains(refused(node.seshat("sql", "user", "shop")), "rights of a superuser")
         contains(refusal(node, "SELECT", **operator), "could become a superuser")
         node.sql(revoke, **ADMIN)
+    node.sql("ALTER DATABASE site OWNER TO staff", "ALTER ROLE seshat_local SUPERUSER", **ADMIN)
+    contains(refusal(node, "SELECT", **{**shop, "user": "web", "dbname": "site"}), "GRANT CONNECT")
+    contains(refused(node.seshat("sql", "user", "app")), "rights of a superuser")
     node.sql("GRANT postgres TO staff", **ADMIN)
     contains(refused(node.seshat("sql", "member", "shop", "staff", "on")), "rights of a superuser")
 

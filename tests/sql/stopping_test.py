@@ -7,6 +7,7 @@ import signal
 import psycopg2
 import pytest
 from backups import done, refused
+from waiting import eventually
 
 from .basics_test import contains, same
 from .cluster import require

@@ -2,12 +2,14 @@
 
   replies  Three nodes, with one shard and with three, in RESP2 and RESP3. No node may end, no connection may close, and
            each reply must be valid in its protocol. At the end, a backup must restore all data.
+  extremes Gives each number of each write its extreme values. A backup must restore whatever the node has accepted.
   steps    Searches for the write that takes the most CPU time for each counted step. It keeps the slowest input of
            each command and Lua function, and mutates it.
 """
 
 import contextlib
 import random
+import re
 import statistics
 import time
 from pathlib import Path
@@ -91,6 +93,42 @@ def fuzz_replies(chance, seconds):
                 count += len(commands)
             check_restore(writer.port)
         print(f"      shards: {shards}; {count:,} requests of {len(names)} commands")
+
+
+# ---- extremes ----------------------------------------------------------------------------------------------------
+
+EXTREMES = [2**31, 2**32 - 1, 2**46 - 1, 2**48, (2**63 - 1) // 1000, 2**63 - 1, -(2**63), 2**64 - 1, "inf", "1.7e308", "5e-324"]
+
+
+def with_extremes(words):
+    """Yields the command with each extreme in the place of each number or stream id."""
+    for at, word in enumerate(words[:14]):
+        if re.fullmatch(r"-?[\d.]{1,20}(-\d+)?", str(word)):
+            yield from ([*words[:at], extreme, *words[at + 1 :]] for extreme in EXTREMES)
+
+
+def fuzz_extremes(chance):
+    with Cluster(1, "--applications", "--limits.max_value_size_bytes=100000") as cluster:
+        cluster.await_newest_version()
+        connection = filled(writer := cluster.await_writer(), 3)
+        inputs, count = Inputs(connection, chance, 20), 0
+
+        def is_accepted(words, tag):
+            """Runs a write on copies of its keys. In a transaction, nothing blocks."""
+            copies = {word: word.replace("{k}", tag) for word in words if str(word).startswith("{k}")}
+            setup = [step for key, copy in copies.items() for step in (["DEL", copy], ["COPY", key, copy])]
+            kind, replies = connection.read_all([["MULTI"], *setup, [copies.get(word, word) for word in words], ["EXEC"]])[-1]
+            return kind == "*" and replies[-1][0] != "-"
+
+        for name in sorted(plain(connection.call("ACL", "CAT", "write"))):
+            candidates = [inputs.command(name) for _ in range(150)] if "'key'" in str(inputs.docs.get(name)) else []
+            # One accepted command for each combination of options.
+            forms = {tuple(filter(str.isupper, map(str, words))): words for words in candidates if is_accepted(words, "{try}")}
+            for words in (each for form in list(forms.values())[:12] for each in with_extremes(form)):
+                count += is_accepted(words, f"{{{count}}}")
+        print(f"      {count:,} writes with an extreme number were accepted")
+        assert count > 1000
+        check_restore(writer.port, "--applications")
 
 
 # ---- steps -------------------------------------------------------------------------------------------------------
@@ -178,6 +216,11 @@ def chance(options):
 
 def test_replies(chance, options):
     fuzz_replies(chance, options.seconds or 4)
+
+
+@pytest.mark.long
+def test_extremes(chance):
+    fuzz_extremes(chance)
 
 
 @pytest.mark.long

@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/budget.hpp"
 #include "seshat/collections/page.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "support/catch.hpp"
@@ -381,6 +382,52 @@ TEST_CASE("a tree of 40,000 elements touches one row for each level", "[collecti
   f.tree.erase_range(10'000, 20'000);
   CHECK(f.batch.read.size() + f.batch.written.size() < 40);
   check_tree(f);
+}
+
+namespace {
+
+// Returns a hash of the rows that random changes write, and of the work that they count.
+std::uint64_t hash_of_random_changes(std::uint32_t seed, int change_count) {
+  tests::CountingBatch stored;
+  HashingBatch hashed(stored);
+  BudgetedBatch batch(hashed);
+  PageAllocator allocator;
+  collections::TreeRoot root;
+  std::mt19937 random(seed);
+  std::uint64_t hash = 0;
+  for (int i = 0; i < change_count; ++i) {
+    PageRows rows(batch, {}, allocator);
+    collections::Tree tree(rows, root);
+    const std::size_t number = random() % 6000;
+    const std::string key =
+        std::string(number % 9 == 0 ? 123 + number % 7 : 0, 'k') + std::to_string(number);
+    const std::string value(random() % 20 == 0 ? 600 : random() % 3 * 60, 'v');
+    const std::vector<Element> elements = {{seed % 2 == 0 ? std::string_view(key) : "", value}};
+    const std::uint64_t rank = random() % 2 == 0 ? 0 : random() % (tree.size() + 1);
+    const bool grows = random() % 10 < (i / 10'000 % 2 == 0 ? 9U : 2U);
+    const bool is_bulk = random() % 2 == 0;
+    if (random() % 300 == 0) {
+      tree.erase_range(rank, 40);
+    } else if (seed % 2 == 0) {
+      if (random() % 2 == 0) hash += tree.find(key).rank;
+      if (grows) hash += is_bulk ? tree.put_many(elements) : tree.put(key, value);
+      if (!grows) hash += is_bulk ? tree.erase_many({&elements[0].key, 1}) : tree.erase(key);
+    } else {
+      if (is_bulk) tree.replace_at(rank, value);
+      if (grows) tree.insert_many_at(rank, elements);
+      if (!grows) tree.erase_range(rank, 1);
+    }
+    hash = hash * 31 + hashed.changes_hash() + batch.used_work_units();
+  }
+  return hash;
+}
+
+}  // namespace
+
+TEST_CASE("a tree writes the same rows and counts the same work as in release 1.1",
+          "[collections]") {
+  CHECK(hash_of_random_changes(0, 20'000) == 0x91a44edf05f130af);
+  CHECK(hash_of_random_changes(1, 20'000) == 0x6cfe080de1ff9afb);
 }
 
 }  // namespace seshat::tree_test

@@ -147,6 +147,49 @@ TEST_CASE("a read of pages gives no reply if it can't be trusted", "[strings]") 
   }
 }
 
+TEST_CASE("a large string has a row of its own since 1.2, which ends with its key", "[strings]") {
+  Replica r(ClusterVersion::k1_1);
+  const std::string text(5000, 'x');
+  r.run("SET b " + text);
+  CHECK(r.rows(kPageRowPrefix) == 0);
+  r.state.cluster_version = ClusterVersion::k1_2;
+  for (const std::string& line : {"SET b " + text, "SET b y" + text, std::string("RENAME b a")}) {
+    r.run(line);
+    CHECK(r.rows(kPageRowPrefix) == 1);
+  }
+  r.run(GENERATE("DEL a", "SET a x", "GETDEL a", "PEXPIRE a 0"));
+  CHECK(r.rows(kPageRowPrefix) + r.rows(kGarbageMarkerPrefix) == 0);
+}
+
+TEST_CASE("only commands that need a large value read it", "[strings]") {
+  Replica r;
+  r.run("SET a " + std::string(5000, 'x'));
+  r.map.bytes.lower_bound(std::string(1, kPageRowPrefix))->second.clear();
+  for (const char* line : {"EXISTS a", "STRLEN a", "EXPIRE a 9", "KEYS *", "RENAME a b"}) {
+    CHECK_FALSE(r.run(line).empty());
+    CHECK_FALSE(r.failed);
+  }
+  CHECK(r.read_from(r.map, "GET b").empty());
+  CHECK(r.lookup == Lookup::kFailed);
+  r.run(GENERATE("APPEND b x", "SETBIT b 1 1", "GETDEL b", "COPY b c"));
+  CHECK(r.failed);
+}
+
+TEST_CASE("a read never combines a key with a later value", "[strings]") {
+  const char* const line = GENERATE("GET a", "MGET none a", "BITCOUNT a", "BITPOS a 0", "DUMP a");
+  const std::string change =
+      GENERATE(as<std::string>(), "SET a " + std::string(5000, 'y'), "DEL a");
+  Replica r;
+  r.run("SET a " + std::string(5000, 'x'));
+  WatchedMap map(r.map);
+  map.before_page = [&] {
+    r.run(change);
+    return Lookup::kFound;
+  };
+  CHECK(r.read_from(map, line).empty());
+  CHECK(r.lookup == Lookup::kNotInMemory);
+}
+
 TEST_CASE("a write fails if a page is damaged", "[strings]") {
   Replica r;
   r.run("SETRANGE a 20000 x");

@@ -48,6 +48,7 @@ struct Rows {
   void erase(const std::string& row) const {
     REQUIRE(database.db().Delete({}, family(), row).ok());
   }
+  void enable_blob_files() { REQUIRE(database.enable_blob_files(*family(), 50'000).ok()); }
   void flush() const { REQUIRE(database.db().Flush({}, family()).ok()); }
   // Writes a table with values that can't be compressed. With `size_bytes` 0, it deletes the keys.
   void write(int from, int to, std::size_t size_bytes) {
@@ -102,7 +103,7 @@ TEST_CASE("no step exceeds its limit, although tombstones overlap all of the dat
   }
   CHECK(rows.picker(kLimitBytes).level_0_table_count() < 3);
   rows.write(0, 3000, 0);
-  const FullCompactionPlan full = rows.picker(kLimitBytes).plan_full_compaction();
+  FullCompactionPlan full = rows.picker(kLimitBytes).plan_full_compaction();
   while (const auto step = rows.picker(kLimitBytes).pick_next_step(full)) run(*step);
   CHECK(rows.estimate().table_bytes < 1'100'000);
   CHECK(rows.estimate().tombstone_count == 0);
@@ -113,14 +114,66 @@ TEST_CASE("no step exceeds its limit, although tombstones overlap all of the dat
 
 TEST_CASE("dead rows are counted by their size, however they have died", "[store]") {
   Rows rows;
+  if (GENERATE(false, true)) rows.enable_blob_files();
   rows.write(0, 40, 100'000);
   rows.write(40, 4040, 1000);
   REQUIRE(rows.compact_all());
   CHECK(rows.estimate().dead_bytes == 0);
   CHECK(rows.estimate({.next_number = 1}).dead_bytes > 7'900'000);  // the database was emptied
-  rows.write(0, 40, GENERATE(0U, 8U));                              // deleted, or overwritten
+  rows.write(0, 40, GENERATE(0U, 8U, 5000U));                       // deleted, or overwritten
   CHECK(rows.estimate().dead_bytes > 3'000'000);
   CHECK(rows.estimate().dead_bytes < 5'000'000);
+}
+
+TEST_CASE("blob files are rewritten within the free space, even if that shrinks", "[store]") {
+  Rows rows;
+  rows.enable_blob_files();
+  rows.write(0, 1000, 5000);
+  rows.write(1000, 2000, 1000);
+  rows.write(0, 300, 0);
+  FullCompactionPlan plan = rows.picker(kMb).plan_full_compaction();
+  const std::uint64_t before_bytes = rows.estimate().file_bytes();
+  for (std::uint64_t limit_bytes = kMb;
+       const auto step = rows.picker(limit_bytes).pick_next_step(plan);) {
+    REQUIRE(rows.database.run_compaction_step(*rows.family(), *step, 50'000).ok());
+    CHECK(rows.estimate().file_bytes() < before_bytes + kMb / 2);
+    if (step->moved_blob_file_fraction == 0) continue;
+    CHECK(step->input_bytes <= limit_bytes);
+    limit_bytes = kMb / 3;
+  }
+  CHECK(rows.estimate().blob_bytes < 3'600'000);
+  std::string value;
+  for (int i = 0; i < 2000; ++i)
+    REQUIRE(rows.map().get(row_of(i), value) == (i < 300 ? Lookup::kAbsent : Lookup::kFound));
+}
+
+TEST_CASE("a compaction copies no blob file without garbage, unless there are many", "[store]") {
+  Rows rows;
+  rows.enable_blob_files();
+  const auto written_bytes = [&] {
+    return rows.database.rocksdb_counter(rocksdb::BLOB_DB_GC_BYTES_RELOCATED);
+  };
+  for (int i = 0; i < 20; ++i) rows.write(i, i + 1, 5000);
+  REQUIRE(rows.compact_all());
+  CHECK(written_bytes() == 0);
+  for (int i = 20; i < 80; ++i) rows.write(i, i + 1, 5000);
+  REQUIRE(eventually([&] {
+    return !rows.compactor.run_compaction_round() && !rows.picker(kMb).has_too_many_blob_files();
+  }));
+  CHECK(written_bytes() > 0);
+}
+
+TEST_CASE("memtables grow with the data, and shrink before the disk is full", "[store]") {
+  StoreOptions options;
+  options.max_memtable_size_bytes = 320 * kMb;
+  const auto size_mb = [&](std::uint64_t now_mb, std::uint64_t data_mb, std::uint64_t spare_mb) {
+    return MemtableResizer::choose_size(options, now_mb * kMb, data_mb * kMb, spare_mb * kMb) / kMb;
+  };
+  CHECK(size_mb(64, 100, 99'000) == 64);
+  CHECK(size_mb(64, 1600, 99'000) == 200);
+  CHECK(size_mb(200, 1700, 99'000) == 200);
+  CHECK(size_mb(200, 99'000, 99'000) == 320);
+  CHECK(size_mb(320, 99'000, 2000) == 64);
 }
 
 TEST_CASE("live values that compress well do not hide dead ones", "[store]") {
