@@ -147,6 +147,20 @@ def test_a_snapshot_does_not_stop_compactions_on_a_small_disk():
 
 @pytest.mark.long
 @needs_disks
+def test_a_full_disk_gets_the_space_of_large_values_back():
+    """every blob file keeps live values, and has been read"""
+    with node_with_small_disk() as (node, client, _):
+        count, value = 0, os.urandom(30_000)
+        while not any(map(is_refused, client(*[("SET", i, value) for i in range(count, count + 100)]))):
+            count += 100
+        assert sum(file.stat().st_size for file in node.data.rglob("*.blob")) > 200 * MB
+        client(*[("GETRANGE", i, 0, 0) for i in range(count)], ("DEL", *(i for i in range(count) if i % 4)))
+        assert eventually(lambda: shutil.disk_usage(node.data).used < 120 * MB, 90)
+        assert all(client(("GET", i)) == [("$", value)] for i in range(0, count, 4)) and client(("SET", "k", value)) == [OK]
+
+
+@pytest.mark.long
+@needs_disks
 def test_short_aging():
     age(2, Form(seconds=6, disk_mb=400, reserve_mb=160, usable=0.3, is_long=False))
 

@@ -452,7 +452,8 @@ inline void count_handles(const std::filesystem::path& process, NodeSample& samp
     if (closed_meanwhile) continue;
     if (target.starts_with("socket:")) {
       ++sample.sockets;
-    } else if (target.find(".sst") != std::string::npos) {  // " (deleted)" may follow
+    } else if (target.find(".sst") != std::string::npos ||
+               target.ends_with(".blob")) {  // " (deleted)" may follow
       ++sample.open_tables;
     } else {
       ++sample.other_handles;
@@ -467,7 +468,7 @@ inline void measure_disk(const std::filesystem::path& directory, NodeSample& sam
     std::error_code error;
     const auto size = at->is_regular_file(error) ? at->file_size(error) : 0;
     if (!error) sample.disk_mb += static_cast<double>(size) / 1e6;
-    if (at->path().extension() == ".sst") ++sample.tables;
+    if (at->path().extension() == ".sst" || at->path().extension() == ".blob") ++sample.tables;
     at.increment(gone_meanwhile);
   }
 }
