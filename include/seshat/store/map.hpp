@@ -13,7 +13,6 @@
 #include <rocksdb/status.h>
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -86,26 +85,6 @@ class ColumnFamilyMap final : public OrderedMap {
     return {db_->GetSnapshot(),
             [db = db_](const rocksdb::Snapshot* snapshot) { db->ReleaseSnapshot(snapshot); }};
   }
-  static constexpr std::size_t kMaxMultiGetKeys = 32;
-  // Reads up to kMaxMultiGetKeys keys from `snapshot`. `lookup_results` and `values` need one
-  // element for each key. After 4 MB of values, the remaining keys are skipped with
-  // Lookup::kNotInMemory.
-  void multi_get(std::span<const std::string_view> keys, const rocksdb::Snapshot& snapshot,
-                 Lookup* lookup_results, rocksdb::PinnableSlice* values) const {
-    std::array<rocksdb::Slice, kMaxMultiGetKeys> key_slices;
-    std::array<rocksdb::Status, kMaxMultiGetKeys> statuses;
-    std::transform(keys.begin(), keys.end(), key_slices.begin(), to_slice);
-    rocksdb::ReadOptions options = read_options_;
-    options.snapshot = &snapshot;
-    options.value_size_soft_limit = 4 << 20;
-    db_->MultiGet(options, column_family_, keys.size(), key_slices.data(), values, statuses.data());
-    for (std::size_t i = 0; i < keys.size(); ++i) {
-      if (statuses[i].IsCorruption() && on_corruption_) on_corruption_(statuses[i]);
-      lookup_results[i] =
-          statuses[i].IsAborted() ? Lookup::kNotInMemory : to_lookup_result(statuses[i]);
-    }
-  }
-
   // Returns a view of this map as of `snapshot`, which must outlive the view.
   [[nodiscard]] ColumnFamilyMap view_at_snapshot(const rocksdb::Snapshot& snapshot) const {
     ColumnFamilyMap map = *this;
@@ -274,41 +253,17 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
     return buffer_results[static_cast<std::size_t>(key_it - unique_keys.begin())];
   };
 
-  constexpr std::size_t kKeysPerBatch = ColumnFamilyMap::kMaxMultiGetKeys;
-  for (std::size_t batch_start = 0; batch_start < keys.size(); batch_start += kKeysPerBatch) {
-    const auto batch_keys =
-        keys.subspan(batch_start, std::min(kKeysPerBatch, keys.size() - batch_start));
-    std::array<std::string_view, kKeysPerBatch> unbuffered_keys;
-    std::array<Lookup, kKeysPerBatch> lookup_results{};
-    std::array<rocksdb::PinnableSlice, kKeysPerBatch> values;
-    std::size_t unbuffered_count = 0;
-    for (const std::string& key : batch_keys) {
-      if (!find_buffer_result(key).lookup) unbuffered_keys[unbuffered_count++] = key;
-    }
-    if (unbuffered_count > 0)
-      rocksdb_map_.multi_get({unbuffered_keys.data(), unbuffered_count}, *snapshot,
-                             lookup_results.data(), values.data());
-    std::size_t next_multi_get_index = 0;
-    for (const std::string& key : batch_keys) {
-      const WriteBehindBuffer::LookupResult& buffer_result = find_buffer_result(key);
-      const std::size_t multi_get_index =
-          buffer_result.lookup ? next_multi_get_index : next_multi_get_index++;
-      Lookup lookup =
-          buffer_result.lookup ? *buffer_result.lookup : lookup_results[multi_get_index];
-      std::string_view value =
-          buffer_result.lookup ? buffer_result.value : values[multi_get_index].ToStringView();
-      std::string refetched_value;  // used if multi_get() hit its size limit before this key
-      if (lookup == Lookup::kNotInMemory) {
-        lookup = rocksdb_map_.view_at_snapshot(*snapshot).get(key, refetched_value);
-        value = refetched_value;
-      }
-      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      if (!buffer_result.lookup && lookup == Lookup::kFound)
-        row_cache_.put_unless_stale(key, value, cache_version_before_read);
-      if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) {
-        return Lookup::kFound;
-      }
-    }
+  // MultiGet() of RocksDB 7.8 does not limit the size of blobs, and may return the pointer to one as its value.
+  const ColumnFamilyMap stored_rows = rocksdb_map_.view_at_snapshot(*snapshot);
+  std::string stored_value;
+  for (const std::string& key : keys) {
+    const WriteBehindBuffer::LookupResult& buffered = find_buffer_result(key);
+    const Lookup lookup = buffered.lookup ? *buffered.lookup : stored_rows.get(key, stored_value);
+    const std::string_view value = buffered.lookup ? buffered.value : stored_value;
+    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
+    if (!buffered.lookup && lookup == Lookup::kFound)
+      row_cache_.put_unless_stale(key, value, cache_version_before_read);
+    if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) break;
   }
   return Lookup::kFound;
 }

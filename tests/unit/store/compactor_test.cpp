@@ -163,6 +163,18 @@ TEST_CASE("a compaction copies no blob file without garbage, unless there are ma
   CHECK(written_bytes() > 0);
 }
 
+TEST_CASE("a read of several rows returns a blob also beside a large row in a table", "[store]") {
+  Rows rows;
+  rows.write(1, 2, 5'000'000);
+  rows.enable_blob_files();
+  rows.write(0, 1, 5000);
+  std::vector<std::size_t> sizes;
+  CHECK(rows.map().get_many(std::vector{row_of(0), row_of(1)}, [&](Lookup, std::string_view value) {
+    return sizes.emplace_back(value.size()) != 0;
+  }) == Lookup::kFound);
+  CHECK(sizes == std::vector<std::size_t>{5000, 5'000'000});
+}
+
 TEST_CASE("memtables grow with the data, and shrink before the disk is full", "[store]") {
   StoreOptions options;
   options.max_memtable_size_bytes = 320 * kMb;
