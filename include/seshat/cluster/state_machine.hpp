@@ -52,9 +52,15 @@ class StateMachine {
   [[nodiscard]] virtual Result<AppliedState> load_state(const OrderedMap& map) = 0;
   // Notifies the state machine that readers can now see what was applied.
   virtual void on_batch_visible() {}
-  // Returns the keys of the rows that apply() will probably read for `entries`. This function may
+  struct RowToPrefetch {
+    std::string key;
+    // If not null, returns the key of a further row that the row's value points to, or "".
+    std::string (*next_key)(std::string_view value) = nullptr;
+    friend bool operator==(const RowToPrefetch&, const RowToPrefetch&) = default;
+  };
+  // Returns the rows that apply() will probably read for `entries`. This function may
   // be called while apply() is reading a row.
-  [[nodiscard]] virtual std::vector<std::string> rows_to_prefetch(
+  [[nodiscard]] virtual std::vector<RowToPrefetch> rows_to_prefetch(
       const std::vector<raft::Entry>& /*entries*/) const {
     return {};
   }

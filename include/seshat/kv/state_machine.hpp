@@ -81,7 +81,7 @@ class KeyValueStateMachine final : public StateMachine {
       key_event_handler_(key_event_collector_.take_all());
   }
   // Returns the row keys to prefetch before `entries` are applied.
-  [[nodiscard]] std::vector<std::string> rows_to_prefetch(
+  [[nodiscard]] std::vector<RowToPrefetch> rows_to_prefetch(
       const std::vector<raft::Entry>& entries) const override;
   // Returns digests of the applied writes, to compare replicas. Thread-safe.
   [[nodiscard]] const StateDigestTracker& digest_tracker() const { return digest_tracker_; }
@@ -411,17 +411,25 @@ inline void KeyValueStateMachine::allow_retry(Outcome& outcome, const raft::Entr
   access_state_writer_.refuse_later_entries(operation, entry.index, batch);
 }
 
-// Returns the rows to prefetch for `entries`: the main row of each key that their commands name.
-inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
+// Returns the rows to prefetch for `entries`: the main row of each key that their commands name, and
+// the value of a large string unless the command usually ignores it.
+inline std::vector<StateMachine::RowToPrefetch> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
   constexpr std::size_t kMaxPrefetchRows = 4096;  // more rows could overflow the caches
-  std::vector<std::string> row_keys;
-  const auto add_row_keys = [&](std::uint32_t database, std::span<const std::string_view> keys) {
+  std::vector<RowToPrefetch> row_keys;
+  const auto add_row_keys = [&](std::uint32_t database, Args keys, Args command = {}) {
+    const auto has_prefix = [&](std::string_view prefix) {
+      return command.empty() || equals_ignoring_case(command[0].substr(0, prefix.size()), prefix);
+    };
+    const bool ignores_value = std::ranges::any_of(
+        std::array{"set", "pset", "mset", "del", "unlink", "expire", "pexpire", "rename"},
+        has_prefix);
     if (database >= kMaxDatabases) return;
     for (const std::string_view key :
          keys.first(std::min(keys.size(), kMaxPrefetchRows - row_keys.size()))) {
       build_value_row_key(database_storage_numbers_.storage_number(database), slot_of(key), key,
-                          row_keys.emplace_back());
+                          row_keys.emplace_back().key);
+      if (!ignores_value) row_keys.back().next_key = &separate_string_row_key;
     }
   };
   Operation operation;
@@ -433,11 +441,11 @@ inline std::vector<std::string> KeyValueStateMachine::rows_to_prefetch(
     const OperationType type = operation.type;
     if (type == OperationType::kSet && !args.empty()) add_row_keys(0, args.first(1));
     if (type == OperationType::kDelete) add_row_keys(0, args);
-    if (type == OperationType::kCommand) add_row_keys(operation.database, kv::keys_of(args));
+    if (type == OperationType::kCommand) add_row_keys(operation.database, kv::keys_of(args), args);
     if (type != OperationType::kTransaction && type != OperationType::kScripts) continue;
     const DecodedTransaction transaction = decode_transaction(args).value_or(DecodedTransaction{});
     for (const auto& command : transaction.commands) {
-      add_row_keys(command.database, kv::keys_of(command.args));
+      add_row_keys(command.database, kv::keys_of(command.args), command.args);
     }
   }
   return row_keys;

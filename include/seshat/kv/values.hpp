@@ -68,6 +68,13 @@ struct ReadScratch {
   return header && collections::is_separate_string(*header) ? header : std::nullopt;
 }
 
+// Returns the key of the separate row that the row of a Redis key points to, or "" if there is none.
+[[nodiscard]] inline std::string separate_string_row_key(std::string_view encoded_value) {
+  const auto value = codec::decode_stored_value(encoded_value);
+  const auto header = value ? separate_string_header(*value) : std::nullopt;
+  return header ? page_key(collections::kPageRowPrefix, header->id, 0) : "";
+}
+
 // Returns whether the value is a hash that stores expiry times for its fields.
 [[nodiscard]] inline bool has_field_expiry_times(const StoredValue& value) {
   return value.type == ValueType::kHash && value.data.starts_with(collections::kMetadataTag);

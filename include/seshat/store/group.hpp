@@ -179,7 +179,7 @@ class StoreGroup {
   }
   // The state shared by the threads that prefetch rows for a batch of log entries.
   struct RowPrefetchState {
-    std::vector<std::string> keys;
+    std::vector<StateMachine::RowToPrefetch> keys;
     std::atomic<std::size_t> next_key_index{0};
     std::atomic<std::size_t> prefetched_bytes{0};  // total size of the values read so far
   };
@@ -309,7 +309,11 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
       for (std::size_t key_index = prefetch->next_key_index++; key_index < prefetch->keys.size();
            key_index = prefetch->next_key_index++) {
         std::string value;
-        (void)generation->blocking_disk_view().get(prefetch->keys[key_index], value);
+        const StateMachine::RowToPrefetch& row = prefetch->keys[key_index];
+        const bool is_found =
+            generation->blocking_disk_view().get(row.key, value) == Lookup::kFound;
+        const std::string next_key = is_found && row.next_key != nullptr ? row.next_key(value) : "";
+        if (!next_key.empty()) (void)generation->blocking_disk_view().get(next_key, value);
         prefetch->prefetched_bytes += value.size();
         if (prefetch->prefetched_bytes > kMaxPrefetchBytes) return;
       }

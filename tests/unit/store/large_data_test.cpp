@@ -190,8 +190,8 @@ struct ForeseeingMachine final : StateMachine {
   Result<AppliedState> load_state(const OrderedMap& map) override {
     return detail::read_applied_state(map, kAppliedStateRowKey);
   }
-  std::vector<std::string> rows_to_prefetch(const std::vector<raft::Entry>&) const override {
-    return {row_of(key(2)), row_of(key(3))};
+  std::vector<RowToPrefetch> rows_to_prefetch(const std::vector<raft::Entry>&) const override {
+    return {{row_of(key(2)), [](std::string_view) { return row_of(key(3)); }}, {row_of("absent")}};
   }
   std::latch may_end{1};
 };
@@ -229,12 +229,16 @@ TEST_CASE("a machine knows which rows its entries will read", "[store]") {
   Operation command;
   command.type = OperationType::kCommand;
   command.database = 3;
-  command.arguments = {"RENAME", "from", "to"};
+  command.arguments = {"COPY", "from", "to"};
   const std::vector<raft::Entry> log = {
       entry(1, 1, set_operation("a", "value")), entry(1, 2, delete_operation({"b", "c"})),
       entry(1, 3, "\xff damaged"), entry(1, 4, codec::encode(command))};
   CHECK(KeyValueStateMachine().rows_to_prefetch(log) ==
-        std::vector{row_of("a"), row_of("b"), row_of("c"), row_of("from", 3), row_of("to", 3)});
+        std::vector<StateMachine::RowToPrefetch>{{row_of("a")},
+                                                 {row_of("b")},
+                                                 {row_of("c")},
+                                                 {row_of("from", 3), &separate_string_row_key},
+                                                 {row_of("to", 3), &separate_string_row_key}});
 }
 
 TEST_CASE("level 0 of large data is merged when lookups have wasted enough time", "[store]") {
