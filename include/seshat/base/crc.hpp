@@ -65,6 +65,7 @@ Crc update_crc(std::string_view bytes, Crc crc, const Tables<Crc>& tables) {
   for (; bytes.size() >= 8; bytes.remove_prefix(8)) {
     const std::uint64_t previous_crc = crc;
     crc = 0;
+#pragma GCC unroll 8
     for (std::size_t i = 0; i < 8; ++i) {
       crc ^= tables[7 - i][(previous_crc >> (8 * i) ^ byte_at(i)) & 0xff];
     }
