@@ -34,8 +34,8 @@
 #include "seshat/tls.hpp"
 #include "seshat/version.hpp"
 
-// jemalloc reads these settings if the Makefile has linked it. They keep freed memory from piling up, so that the
-// node stays within storage.memory_mb.
+// jemalloc reads these settings if the Makefile has linked it. They keep freed memory from piling
+// up, so that the node stays within storage.memory_mb.
 extern "C" {
 const char* malloc_conf = "narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0,thp:never";
 }

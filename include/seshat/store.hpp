@@ -26,8 +26,8 @@
 //
 // Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
 // with the log's new start. Once that record is durable, the entries before the new start are
-// deleted (store/compaction/filters.hpp). In any other order, a power failure could lose both an entry and
-// the changes that the entry made.
+// deleted (store/compaction/filters.hpp). In any other order, a power failure could lose both an
+// entry and the changes that the entry made.
 //
 // Snapshots: a received snapshot is loaded into a new column family (a DataGeneration), while the
 // old data stays in use. One synced write then switches to the new generation and empties the log.

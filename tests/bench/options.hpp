@@ -1,4 +1,5 @@
-// tests/bench/options.hpp - what one run of the load generator does, and the keys and values it sends.
+// tests/bench/options.hpp - what one run of the load generator does, and the keys and values it
+// sends.
 #ifndef SESHAT_TESTS_BENCH_OPTIONS_HPP
 #define SESHAT_TESTS_BENCH_OPTIONS_HPP
 

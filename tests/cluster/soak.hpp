@@ -30,7 +30,8 @@
 
 namespace seshat::tests {
 
-// ---- Load -------------------------------------------------------------------------------------------
+// ---- Load
+// -------------------------------------------------------------------------------------------
 
 // The behavior of one client.
 struct Behavior {
@@ -402,7 +403,8 @@ inline bool PacedClient::possible(const Operation& operation, const std::string&
   });
 }
 
-// ---- SoakLoad -------------------------------------------------------------------------------------------
+// ---- SoakLoad
+// -------------------------------------------------------------------------------------------
 
 inline SoakLoad::SoakLoad(Cluster& cluster, const std::vector<Behavior>& behaviors, int key_count,
                           double per_second) {
@@ -434,7 +436,8 @@ inline Tally SoakLoad::take() {
   return tally;
 }
 
-// ---- Samples --------------------------------------------------------------------------------------------
+// ---- Samples
+// --------------------------------------------------------------------------------------------
 
 namespace soak_detail {
 

@@ -204,8 +204,9 @@ inline void append_length_prefixed(std::string_view bytes, std::string& out) {
   out += bytes;
 }
 
-// The value of a record of type kSparseString. It is stored as the size, and then for each piece its offset and its
-// size-prefixed bytes. Numbers are varints. All bytes outside the pieces are zero.
+// The value of a record of type kSparseString. It is stored as the size, and then for each piece
+// its offset and its size-prefixed bytes. Numbers are varints. All bytes outside the pieces are
+// zero.
 struct SparseString {
   static constexpr std::uint64_t kMaxSizeBytes = 512 << 20;
 

@@ -80,8 +80,8 @@ class OrderedMap {
                              return visit(key, value);
                            });
   }
-  // Returns the slots in which a database may have keys (format/row_keys.hpp), so that a scan can skip
-  // the others. The result may include empty slots, and may differ between replicas.
+  // Returns the slots in which a database may have keys (format/row_keys.hpp), so that a scan can
+  // skip the others. The result may include empty slots, and may differ between replicas.
   [[nodiscard]] virtual SlotBits occupied_slots(std::uint32_t /*storage_number*/) const {
     return ~SlotBits();
   }
@@ -135,7 +135,8 @@ struct ChangedRow {
 // A function that returns a batch's first changed row at or after `key`, or nullopt.
 using ChangeFinder = std::function<std::optional<ChangedRow>(std::string_view key)>;
 // Scans the underlying map as if a batch's changes were already applied. Batches use this
-// function to implement scan_with_skips(). For `on_tombstone_run`, see scan_with_tombstone_callback().
+// function to implement scan_with_skips(). For `on_tombstone_run`, see
+// scan_with_tombstone_callback().
 [[nodiscard]] inline Lookup scan_with_changes_applied(
     const OrderedMap& underlying, const ChangeFinder& find_first_change, std::string_view from,
     std::string_view to, const OrderedMap::ScanVisitor& visit,

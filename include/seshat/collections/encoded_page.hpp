@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/collections/encoded_page.hpp - EncodedPage: searches and changes a page without decoding it.
+// seshat/collections/encoded_page.hpp - EncodedPage: searches and changes a page without decoding
+// it.
 //
 //   bytes       level | entry 0 | entry 1 | entry 2 |
 //   positions         ^         ^         ^         ^     with the number of elements before each
@@ -22,11 +23,12 @@
 
 namespace seshat::collections {
 
-// The bytes of a page, and the position of each entry. An Entry that it returns is valid until the next change.
+// The bytes of a page, and the position of each entry. An Entry that it returns is valid until the
+// next change.
 class EncodedPage {
  public:
-  // Takes the bytes out of `buffer`, and leaves other bytes there. Returns false if the page is damaged or
-  // empty; only load() may follow then.
+  // Takes the bytes out of `buffer`, and leaves other bytes there. Returns false if the page is
+  // damaged or empty; only load() may follow then.
   [[nodiscard]] bool load(std::string& buffer) {
     if (entry_count_ != 0 && bytes_ == buffer) return true;
     bytes_.swap(buffer);
@@ -45,7 +47,8 @@ class EncodedPage {
   }
   [[nodiscard]] Entry entry(std::size_t index) const { return entry_at(positions_[index]); }
 
-  // Returns the first index from `first` on for which is_before(entry) is false. This is a binary search.
+  // Returns the first index from `first` on for which is_before(entry) is false. This is a binary
+  // search.
   template <class IsBefore>
   [[nodiscard]] std::size_t partition_point(std::size_t first, IsBefore is_before) const {
     return search(first, [&](const Position& position) { return is_before(entry_at(position)); });
@@ -56,7 +59,8 @@ class EncodedPage {
            1;
   }
 
-  // Removes a leaf's entry `index` if `removes_entry` is true, and inserts `new_entry` there unless it is null.
+  // Removes a leaf's entry `index` if `removes_entry` is true, and inserts `new_entry` there unless
+  // it is null.
   void splice(std::size_t index, bool removes_entry, const Entry* new_entry, std::string& buffer) {
     buffer.resize(new_entry != nullptr ? size_bytes(*new_entry, true) : 0);
     if (new_entry != nullptr) page_detail::write_entry(buffer.data(), *new_entry, true);
@@ -74,7 +78,8 @@ class EncodedPage {
       position = {position.offset + growth, index++};
   }
 
-  // Returns whether a child's number of elements keeps its length when `delta` is added (modulo 2^64).
+  // Returns whether a child's number of elements keeps its length when `delta` is added (modulo
+  // 2^64).
   [[nodiscard]] bool can_add_to_count(std::size_t index, std::uint64_t delta) const {
     const std::uint64_t count = elements_before(index + 1) - elements_before(index);
     return varint_size_bytes(count) == varint_size_bytes(count + delta);
@@ -112,8 +117,8 @@ class EncodedPage {
     return entry;
   }
 
-  // Fills positions_, and returns the number of entries, or 0 if the page is damaged. With gnu::flatten, the
-  // compiler computes only the size and the count of each entry.
+  // Fills positions_, and returns the number of entries, or 0 if the page is damaged. With
+  // gnu::flatten, the compiler computes only the size and the count of each entry.
   template <bool kIsLeaf>
   [[nodiscard, gnu::flatten]] std::size_t find_positions() {
     const char* const begin = bytes_.data();

@@ -10,9 +10,10 @@
 //
 // So a small change rewrites only one page, and a bitmap with few bits set has few rows.
 //
-// Since 1.2, any other string of 4 KB or more is stored in one separate row, so that a command that needs
-// only the key does not read the value. That row is page 0, and ends with a revision of 8 bytes. Each overwrite raises
-// the revision. The header has it in root.page_number, so a reader notices if the two rows do not belong together.
+// Since 1.2, any other string of 4 KB or more is stored in one separate row, so that a command that
+// needs only the key does not read the value. That row is page 0, and ends with a revision of 8
+// bytes. Each overwrite raises the revision. The header has it in root.page_number, so a reader
+// notices if the two rows do not belong together.
 //
 // Errors:  check read_status() after the last call, and discard all results unless it is kFound.
 // Threads: read on any thread that may use the map; write only where log entries are applied.
@@ -39,8 +40,8 @@ inline constexpr std::size_t kStringRevisionBytes = 8;
   return header.root.page_number != 0;
 }
 
-// Writes `bytes` to the separate row of a string, and returns the string's new header. `header` is the old
-// one, or has only a new id.
+// Writes `bytes` to the separate row of a string, and returns the string's new header. `header` is
+// the old one, or has only a new id.
 [[nodiscard]] inline std::string write_separate_string(Batch& batch, TreeHeader header,
                                                        std::string_view bytes,
                                                        std::string& row_buffer) {
@@ -112,7 +113,8 @@ class String {
   [[nodiscard]] std::string_view unpaged_value() const {
     return changed_value_ ? *changed_value_ : stored_value_;
   }
-  // Reads a string from its separate row, if it has one. It then works like a string that is stored with its key.
+  // Reads a string from its separate row, if it has one. It then works like a string that is stored
+  // with its key.
   void load_separate_row();
   void read_page(std::uint64_t page_number, std::string& bytes);
   // Loads a page through the cache. One BITFIELD command may use the same page thousands of times.

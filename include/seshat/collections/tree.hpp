@@ -153,7 +153,8 @@ class Tree {
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t overflow_page_number);
-  // Changes the leaf at the search position, as EncodedPage::splice() does, and rebalances the tree.
+  // Changes the leaf at the search position, as EncodedPage::splice() does, and rebalances the
+  // tree.
   void splice_leaf(bool removes_entry, const Entry* new_entry);
   // Returns whether no page must be split, merged or encoded again after a change of the leaf.
   [[nodiscard]] bool keeps_shape(std::int64_t count_delta) const;

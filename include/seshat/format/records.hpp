@@ -284,8 +284,8 @@ enum class StepBudget : std::uint8_t {
 struct WriteOrigin {
   NodeId node = {};
   std::uint64_t request_id = 0;
-  // 0 if the node has a replica. Otherwise all replicas keep the outcomes of this many of the node's
-  // ids, up to `request_id` (cluster/forwarding/recent_outcomes.hpp).
+  // 0 if the node has a replica. Otherwise all replicas keep the outcomes of this many of the
+  // node's ids, up to `request_id` (cluster/forwarding/recent_outcomes.hpp).
   std::uint64_t unanswered_id_count = 0;
 
   friend bool operator==(const WriteOrigin&, const WriteOrigin&) = default;
@@ -761,8 +761,8 @@ struct ForwardedReply {
   // The remaining fields were added in release 1.2.
   std::uint64_t carried_reply_bytes = 0;  // the end of `reply` is Outcome::carried_replies
   Index slow_entry_index = {};            // for a read: the last entry with StepBudget::kLarge
-  // For asks_for_outcome: the leader has not found the write. It can only be in the log up to `index`,
-  // and if replicas keep its outcome, only up to `outcomes_known_after`.
+  // For asks_for_outcome: the leader has not found the write. It can only be in the log up to
+  // `index`, and if replicas keep its outcome, only up to `outcomes_known_after`.
   bool lacks_outcome = false;
   Index outcomes_known_after = {};
 

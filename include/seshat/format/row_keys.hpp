@@ -28,9 +28,10 @@
 //
 // Databases: AppliedState maps each database to the storage number in its row keys. FLUSHDB,
 //            FLUSHALL and SWAPDB therefore change only AppliedState. After a flush, the rows with
-//            the old number are unreachable, and compactions remove them (store/compaction/filters.hpp).
-//            Database 0 has the number 0 until it is flushed or swapped. Rows with number 0 keep
-//            the shorter format of the releases that had only one database.
+//            the old number are unreachable, and compactions remove them
+//            (store/compaction/filters.hpp). Database 0 has the number 0 until it is flushed or
+//            swapped. Rows with number 0 keep the shorter format of the releases that had only one
+//            database.
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_ROW_KEYS_HPP
@@ -129,8 +130,8 @@ struct ValueRowKeyParts {
   return row_key.append(slot_and_hash_bytes, 2);
 }
 
-// Returns the position (`slot_and_hash`) of the first of `slots` in which the rows of a database begin after `row`.
-// The slot is kSlotCount if there is none.
+// Returns the position (`slot_and_hash`) of the first of `slots` in which the rows of a database
+// begin after `row`. The slot is kSlotCount if there is none.
 [[nodiscard]] inline std::uint64_t next_slot_position(const ValueRowKeyParts& row,
                                                       std::uint32_t storage_number,
                                                       const SlotBits& slots) {

@@ -394,8 +394,8 @@ class Keyspace {
   // Reports the loaded key's new value to blocked clients. If the key was removed, pass kString as
   // `type`, because no client blocks on a string.
   void report_to_blocked_clients(ValueType type, std::string_view data);
-  // Writes the new value of the loaded key to a separate row (collections/string.hpp), and sets `header`.
-  // Returns false if the value must stay in the row of its key.
+  // Writes the new value of the loaded key to a separate row (collections/string.hpp), and sets
+  // `header`. Returns false if the value must stay in the row of its key.
   [[nodiscard]] bool try_write_separate_string(std::string_view data, std::string& header) {
     constexpr std::uint64_t kMaxNewIds = 1 << 15;  // half of the ids of a log entry
     if (cluster_version() < ClusterVersion::k1_2) return false;

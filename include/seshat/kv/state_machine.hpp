@@ -411,8 +411,8 @@ inline void KeyValueStateMachine::allow_retry(Outcome& outcome, const raft::Entr
   access_state_writer_.refuse_later_entries(operation, entry.index, batch);
 }
 
-// Returns the rows to prefetch for `entries`: the main row of each key that their commands name, and
-// the value of a large string unless the command usually ignores it.
+// Returns the rows to prefetch for `entries`: the main row of each key that their commands name,
+// and the value of a large string unless the command usually ignores it.
 inline std::vector<StateMachine::RowToPrefetch> KeyValueStateMachine::rows_to_prefetch(
     const std::vector<raft::Entry>& entries) const {
   constexpr std::size_t kMaxPrefetchRows = 4096;  // more rows could overflow the caches

@@ -60,7 +60,8 @@ struct ReadScratch {
 // Decodes the stored row `encoded_value` into `value`, whose data then points into that row.
 // Returns kFailed if the row is damaged.
 [[nodiscard]] Lookup decode_value_row(std::string_view encoded_value, StoredValue& value);
-// Returns the header of a string that is stored in one separate row, or nullopt for any other value.
+// Returns the header of a string that is stored in one separate row, or nullopt for any other
+// value.
 [[nodiscard]] inline std::optional<collections::TreeHeader> separate_string_header(
     const StoredValue& value) {
   if (value.type != ValueType::kPagedString) return std::nullopt;
@@ -68,7 +69,8 @@ struct ReadScratch {
   return header && collections::is_separate_string(*header) ? header : std::nullopt;
 }
 
-// Returns the key of the separate row that the row of a Redis key points to, or "" if there is none.
+// Returns the key of the separate row that the row of a Redis key points to, or "" if there is
+// none.
 [[nodiscard]] inline std::string separate_string_row_key(std::string_view encoded_value) {
   const auto value = codec::decode_stored_value(encoded_value);
   const auto header = value ? separate_string_header(*value) : std::nullopt;

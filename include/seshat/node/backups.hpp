@@ -212,8 +212,8 @@ class BackupRecordReader {
     backup::append_record(record, records);
     return stored_string.read_status() == Lookup::kFound;
   }
-  // Appends only the stored pages of a paged string. Returns false, and appends nothing, if they make up half of the string,
-  // can't be read, or may have to be restored by release 1.1.
+  // Appends only the stored pages of a paged string. Returns false, and appends nothing, if they
+  // make up half of the string, can't be read, or may have to be restored by release 1.1.
   [[nodiscard]] bool try_append_sparse_record(backup::Record record, std::string& records) const {
     const auto header = collections::decode_tree_header(record.value);
     if (!header || cluster_version_ < ClusterVersion::k1_2) return false;

@@ -186,15 +186,16 @@ class StoreDatabase {
     return is_large_batch &&
            buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
-  // Makes RocksDB write large values to blob files of at most about `file_bytes`, until the database is closed.
-  // Release 1.1 can't free their space. Blocks on the disk. Any thread may call it.
+  // Makes RocksDB write large values to blob files of at most about `file_bytes`, until the
+  // database is closed. Release 1.1 can't free their space. Blocks on the disk. Any thread may call
+  // it.
   [[nodiscard]] rocksdb::Status enable_blob_files(rocksdb::ColumnFamilyHandle& column_family,
                                                   std::uint64_t file_bytes) {
     return set_options(column_family, {{"enable_blob_files", "true"},
                                        {"blob_file_size", std::to_string(file_bytes)}});
   }
-  // Sets the limits of the WAL and of all memtables to suit memtables of this size. Writes wait for the call,
-  // because RocksDB may begin a new WAL without waiting for unordered writes.
+  // Sets the limits of the WAL and of all memtables to suit memtables of this size. Writes wait for
+  // the call, because RocksDB may begin a new WAL without waiting for unordered writes.
   [[nodiscard]] rocksdb::Status set_shared_write_limits(std::size_t memtable_bytes) {
     const std::unique_lock lock(column_families_mutex_);
     db_options_.write_buffer_manager->SetBufferSize(
@@ -566,8 +567,9 @@ StoreDatabase::list_column_family_descriptors() {
 
 // Returns the entry of column_families_by_group_ for `id`, and creates it if needed. Each group has
 // its own compaction filters. The filters recognize the rows of an emptied Redis database by an
-// internal database number (store/compaction/filters.hpp), and each group assigns these numbers separately.
-// So with a shared filter, a FLUSHDB in one group could drop live rows of another group.
+// internal database number (store/compaction/filters.hpp), and each group assigns these numbers
+// separately. So with a shared filter, a FLUSHDB in one group could drop live rows of another
+// group.
 inline StoreDatabase::GroupColumnFamilies& StoreDatabase::find_or_add_column_families(GroupId id) {
   std::unique_ptr<GroupColumnFamilies>& entry = column_families_by_group_.at(id.value);
   if (entry) return *entry;

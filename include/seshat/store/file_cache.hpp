@@ -72,8 +72,8 @@ struct Descriptor {
   std::atomic<int> fd;
 };
 
-// A table file or blob file whose reads obey NonblockingReadScope. RocksDB's own file class can't be used,
-// because it hides the file descriptor that preadv2() needs.
+// A table file or blob file whose reads obey NonblockingReadScope. RocksDB's own file class can't
+// be used, because it hides the file descriptor that preadv2() needs.
 class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
   NonblockingSstFile(std::shared_ptr<Descriptor> file, std::string path)
@@ -103,7 +103,8 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
     return {};
   }
   // Disables the kernel's readahead, which would otherwise run for every lookup. Scans and
-  // compactions still get readahead from RocksDB itself. Blob files do not, so they keep the kernel's.
+  // compactions still get readahead from RocksDB itself. Blob files do not, so they keep the
+  // kernel's.
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
     if (pattern == kRandom && !path_.ends_with(".blob"))
@@ -159,8 +160,9 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
     return {};
   }
 
-  // RocksDB 7.8 keeps a deleted blob file open in its table cache, so its disk space would not return. Nothing reads a file
-  // that RocksDB deletes, or renames in order to delete it later. So these two functions close it.
+  // RocksDB 7.8 keeps a deleted blob file open in its table cache, so its disk space would not
+  // return. Nothing reads a file that RocksDB deletes, or renames in order to delete it later. So
+  // these two functions close it.
   rocksdb::IOStatus DeleteFile(const std::string& path, const rocksdb::IOOptions& options,
                                rocksdb::IODebugContext* debug) override {
     close_blob_file(path);

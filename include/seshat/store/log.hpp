@@ -13,8 +13,8 @@
 //
 // The base is the last entry that log compaction has deleted. Entries up to the base are ignored
 // even if they are still on disk. So compacting the log only writes a new base record, and
-// store/compaction/filters.hpp frees the space later. The record includes the base's term, because Raft
-// needs the term of the last entry even if the log is empty after a snapshot.
+// store/compaction/filters.hpp frees the space later. The record includes the base's term, because
+// Raft needs the term of the last entry even if the log is empty after a snapshot.
 //
 // Threads: one thread writes, with append(), compact_through() and reset_to_snapshot(). Any thread
 //          may read. Applied entries never change, so they can be read even during a write.

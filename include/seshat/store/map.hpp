@@ -253,7 +253,8 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
     return buffer_results[static_cast<std::size_t>(key_it - unique_keys.begin())];
   };
 
-  // MultiGet() of RocksDB 7.8 does not limit the size of blobs, and may return the pointer to one as its value.
+  // MultiGet() of RocksDB 7.8 does not limit the size of blobs, and may return the pointer to one
+  // as its value.
   const ColumnFamilyMap stored_rows = rocksdb_map_.view_at_snapshot(*snapshot);
   std::string stored_value;
   for (const std::string& key : keys) {
@@ -268,8 +269,8 @@ inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::str
   return Lookup::kFound;
 }
 
-// A column family and its write-behind buffer, as they were at one moment. The map keeps the buffer's
-// rows in memory, so it is meant for one command. Only one thread may use it at a time.
+// A column family and its write-behind buffer, as they were at one moment. The map keeps the
+// buffer's rows in memory, so it is meant for one command. Only one thread may use it at a time.
 class SnapshotMap final : public OrderedMap {
  public:
   // Both arguments must outlive the map.

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/memtable_resizer.hpp - lets the memtables and the WAL grow with the data, the memory and the disk.
+// seshat/store/memtable_resizer.hpp - lets the memtables and the WAL grow with the data, the memory
+// and the disk.
 //
-// With large memtables, fewer log entries reach a table, and fewer merges are needed. But a restart after a crash
-// reads the whole WAL, and a flush needs room for the memtables. So they stay small while there is little data,
-// and shrink again before the disk is full.
+// With large memtables, fewer log entries reach a table, and fewer merges are needed. But a restart
+// after a crash reads the whole WAL, and a flush needs room for the memtables. So they stay small
+// while there is little data, and shrink again before the disk is full.
 //
 // Threads: one. adapt() blocks on the disk.
 #ifndef SESHAT_STORE_MEMTABLE_RESIZER_HPP
@@ -26,8 +27,8 @@ class MemtableResizer {
   MemtableResizer(StoreDatabase& database, const StoreGroups& groups)
       : database_(database), groups_(groups) {}
 
-  // Returns the size of one memtable. `spare_bytes` is the free disk space above the reserve. The size stays at
-  // `current_bytes` if it would change only a little.
+  // Returns the size of one memtable. `spare_bytes` is the free disk space above the reserve. The
+  // size stays at `current_bytes` if it would change only a little.
   [[nodiscard]] static std::size_t choose_size(const StoreOptions& options,
                                                std::size_t current_bytes, std::uint64_t data_bytes,
                                                std::uint64_t spare_bytes) {
@@ -39,7 +40,8 @@ class MemtableResizer {
     return is_similar && bytes != min_bytes && bytes != max_bytes ? current_bytes : bytes;
   }
 
-  // Sets the sizes that suit the last measurements. Call it once a second. The next call repeats a change that has failed.
+  // Sets the sizes that suit the last measurements. Call it once a second. The next call repeats a
+  // change that has failed.
   void adapt() {
     const DiskSpace& disk = database_.disk_space();
     std::uint64_t data_bytes = 0;

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/store/occupied_slots.hpp - remembers in which slots a small database has keys.
 //
-// Rows are sorted by slot, and then by database (format/row_keys.hpp). Next to a large database, a scan of a
-// small one would need a seek in each of the 16,384 slots. With this cache, it needs about one for each key.
+// Rows are sorted by slot, and then by database (format/row_keys.hpp). Next to a large database, a
+// scan of a small one would need a seek in each of the 16,384 slots. With this cache, it needs
+// about one for each key.
 //
-// A write adds its slot. A deletion removes none, because the slot may have other keys. So when a database
-// has many more slots than keys, the next scan searches those slots, and removes the empty ones.
+// A write adds its slot. A deletion removes none, because the slot may have other keys. So when a
+// database has many more slots than keys, the next scan searches those slots, and removes the empty
+// ones.
 //
 // Memory:  4 KB for each database that was searched.
 // Threads: any.
@@ -26,8 +28,8 @@
 
 namespace seshat {
 
-// For each database, a superset of the slots that have keys. A `batch_count` names a state of the data: it is
-// the number of earlier calls of record_batch().
+// For each database, a superset of the slots that have keys. A `batch_count` names a state of the
+// data: it is the number of earlier calls of record_batch().
 class OccupiedSlotCache {
  public:
   // Records a batch of changes. Call it before they become visible.
@@ -54,8 +56,8 @@ class OccupiedSlotCache {
     return is_known ? found->second.slots : ~SlotBits();
   }
 
-  // Returns whether a search for empty slots is due. If so, the caller must take a new snapshot of the data, and
-  // pass it to search().
+  // Returns whether a search for empty slots is due. If so, the caller must take a new snapshot of
+  // the data, and pass it to search().
   [[nodiscard]] bool try_begin_search(std::uint32_t storage_number, const AppliedState& state) {
     constexpr std::size_t kToleratedEmptySlots = 32;
     const std::optional<std::uint32_t> index =
@@ -75,7 +77,8 @@ class OccupiedSlotCache {
     return true;
   }
 
-  // Removes the slots that are empty in `rows`, the state after `batch_count` batches. Blocks on the disk.
+  // Removes the slots that are empty in `rows`, the state after `batch_count` batches. Blocks on
+  // the disk.
   void search(std::uint32_t storage_number, const OrderedMap& rows, std::uint64_t batch_count) {
     const SlotBits occupied =
         find_occupied(storage_number, rows, slots(storage_number, batch_count));

@@ -139,11 +139,12 @@ class NullLogger final : public rocksdb::Logger {
 // 12) can't read. With version 5, every build can open the data of every other build.
 inline constexpr std::uint32_t kTableFormatVersion = 5;
 
-// A value of this size goes into a blob file. Tables then only point to it, so merging them does not copy it.
+// A value of this size goes into a blob file. Tables then only point to it, so merging them does
+// not copy it.
 inline constexpr std::size_t kMinBlobBytes = 4096;
 
-// Returns the target size of table files and blob files. Small files keep compactions small, but each
-// file needs a descriptor.
+// Returns the target size of table files and blob files. Small files keep compactions small, but
+// each file needs a descriptor.
 [[nodiscard]] inline std::uint64_t target_file_bytes(std::uint64_t data_bytes) {
   return std::clamp<std::uint64_t>(data_bytes / 128, 8 << 20, 64 << 20);
 }
@@ -209,9 +210,10 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   return memtable_bytes + memtable_bytes / 2;
 }
 
-// Returns the limit of the WAL (about 48 MB for memtables of 64 MB), which bounds disk space and recovery time. At the limit,
-// RocksDB flushes the memtables, which slows down syncs. The limit varies with the node id.
-// Otherwise all nodes would flush at the same time, and commits would be delayed.
+// Returns the limit of the WAL (about 48 MB for memtables of 64 MB), which bounds disk space and
+// recovery time. At the limit, RocksDB flushes the memtables, which slows down syncs. The limit
+// varies with the node id. Otherwise all nodes would flush at the same time, and commits would be
+// delayed.
 [[nodiscard]] inline std::uint64_t max_wal_bytes(std::size_t memtable_bytes, NodeId node) {
   return memtable_bytes / 4 * 3 - node.value % 3 * (memtable_bytes / 16);
 }

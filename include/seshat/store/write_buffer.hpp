@@ -69,8 +69,8 @@ class WriteBehindBuffer {
       results[i].lookup = get_locked(keys[i], results[i].value);
     return true;
   }
-  // Returns the buffer's current contents, or null in the case in which try_get_many() returns false.
-  // The result must not outlive the buffer. Any thread may call it.
+  // Returns the buffer's current contents, or null in the case in which try_get_many() returns
+  // false. The result must not outlive the buffer. Any thread may call it.
   [[nodiscard]] std::unique_ptr<Snapshot> try_take_snapshot(std::uint64_t expected_flush_count);
   // Returns whether an open Snapshot may lack the changes of the log entry `index`.
   [[nodiscard]] bool has_snapshot_before(Index index) const;
@@ -155,7 +155,8 @@ class WriteBehindBuffer {
     std::set<std::string, std::less<>> sorted_keys;  // of the first rows; snapshots add the rest
   };
 
-  // Copies a row that was just overwritten into the snapshots that show it. The caller holds mutex_.
+  // Copies a row that was just overwritten into the snapshots that show it. The caller holds
+  // mutex_.
   void keep_for_snapshots(const RowTable::Row& old_row);
 
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.

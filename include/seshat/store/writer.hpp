@@ -185,7 +185,8 @@ class WriteBehindFlusher {
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen_changes);
-  // Enables blob files if a shard is about to write a large row, and the cluster version is at least 1.2.
+  // Enables blob files if a shard is about to write a large row, and the cluster version is at
+  // least 1.2.
   [[nodiscard]] static rocksdb::Status enable_blob_files_if_needed(StoreDatabase& database,
                                                                    StoreGroup& group,
                                                                    const DataGeneration& generation,

@@ -1,4 +1,5 @@
-// Compactions within the free space, the estimate of dead bytes, and work that steps over tombstones.
+// Compactions within the free space, the estimate of dead bytes, and work that steps over
+// tombstones.
 #include "seshat/store/compaction/compactor.hpp"
 
 #include <cstdint>

@@ -34,7 +34,8 @@ struct Rows {
     if (value.empty()) model.erase(key);
     buffer.add_batch(changes, ++index);
   }
-  // Does the next part of a flush: freezes the rows, writes one of them, or releases them. Returns false at the end.
+  // Does the next part of a flush: freezes the rows, writes one of them, or releases them. Returns
+  // false at the end.
   bool continue_flush() {
     if (frozen == nullptr) {
       if (const auto changes = buffer.freeze_active_rows()) frozen = changes->rows;

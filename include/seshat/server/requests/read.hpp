@@ -7,9 +7,9 @@
 //                  └── this node has no replica: the leader reads (remote_reads.hpp)
 //
 // Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
-//             connection, because those wait for the read or carry it (order.hpp). It never sees older data
-//             than the connection's previous read of the same shard, because it waits for that
-//             read. Stale reads (client.follower_reads) are exempt from this last rule.
+//             connection, because those wait for the read or carry it (order.hpp). It never sees
+//             older data than the connection's previous read of the same shard, because it waits
+//             for that read. Stale reads (client.follower_reads) are exempt from this last rule.
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
 //             own request.
 #ifndef SESHAT_SERVER_REQUESTS_READ_HPP
@@ -255,7 +255,8 @@ class ReadRequest : public Request {
   std::string acl_rules;
 
  protected:
-  // Continues a read that has only waited for an earlier read. Returns false if it must begin again.
+  // Continues a read that has only waited for an earlier read. Returns false if it must begin
+  // again.
   [[nodiscard]] bool try_resume() {
     if (wait_reason_ != WaitReason::kEarlierRead || requests.order.is_recovering() ||
         route.routing_epoch != requests.routing.routing_epoch() ||

@@ -126,8 +126,8 @@ class SessionWatchdog {
     SELECT pg_get_object_address('database', '{postgres}', '{}');
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
-  // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do. Cancels an
-  // attempt to drop the database `postgres`, without which no node could start.
+  // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do.
+  // Cancels an attempt to drop the database `postgres`, without which no node could start.
   static constexpr std::string_view kWaitingSuperusersQuery =
       R"sql(SELECT WHERE pg_stat_clear_snapshot() IS NULL;
     SELECT CASE locktype WHEN 'object' THEN pg_cancel_backend(pid) END FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
@@ -182,8 +182,8 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
-  // Undoes a superuser's changes that would lock the nodes out, let all commits skip replication, or
-  // hide the warnings of early_commits.hpp.
+  // Undoes a superuser's changes that would lock the nodes out, let all commits skip replication,
+  // or hide the warnings of early_commits.hpp.
   void undo_unsafe_changes() {
     const auto repairs = run_query(R"sql(SELECT * FROM (
       SELECT 'UPDATE pg_database SET datallowconn = true WHERE oid = ' || oid FROM pg_database WHERE datname = 'postgres' AND NOT datallowconn

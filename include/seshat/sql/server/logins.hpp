@@ -2,8 +2,8 @@
 // seshat/sql/server/logins.hpp - authorizes SQL clients after PostgreSQL's password check.
 //
 // PostgreSQL lets every user into every new database. Seshat is stricter: a user must own the
-// database, be an operator, or have an explicit grant of CONNECT. Among the administrator's own roles
-// and databases, PostgreSQL's rule applies.
+// database, be an operator, or have an explicit grant of CONNECT. Among the administrator's own
+// roles and databases, PostgreSQL's rule applies.
 //
 // An operator is an administrative user who may enter any database. In a user's database, the
 // operator's session runs under a stand-in role, which has only the rights of the database's owner.

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/users.hpp - the administrator, and the users of `seshat sql`.
 //
-// Anyone with access to the Redis port may run `seshat sql`. So no subcommand gives access to a role
-// that could become a superuser. Each subcommand is a short script. Names from the catalogs stay
-// inside the server, because users can choose names that are not UTF-8.
+// Anyone with access to the Redis port may run `seshat sql`. So no subcommand gives access to a
+// role that could become a superuser. Each subcommand is a short script. Names from the catalogs
+// stay inside the server, because users can choose names that are not UTF-8.
 //
 // Threads: one owner. Every function blocks until the primary answers.
 #ifndef SESHAT_SQL_SERVER_USERS_HPP
@@ -392,7 +392,8 @@ inline Result<std::string> RoleAdministration::remove(bool is_forced) {
     IF item <> '' THEN RAISE '% has the members %: --force takes its rights from them; nothing was done', name, item; END IF;)sql"));
   Reply reply = data ? lock_and_disconnect() : data;
   if (!reply) return reply;
-  // A script can't run DROP DATABASE, so it gives the next database a name that a query can contain.
+  // A script can't run DROP DATABASE, so it gives the next database a name that a query can
+  // contain.
   while (
       (reply = run(
            R"sql(SELECT datname, 'removed_' || gen_random_uuid() INTO item, reply FROM pg_database WHERE datdba = ANY (family);

@@ -298,14 +298,16 @@ class StoreCompactor {
     for (StoreGroup& group : groups_) {
       const bool is_idle = started_at >= last_data_change_at_ + kIdleThreshold;
       if (group.id == kSystemGroup || !needs_full_compaction(group, is_idle)) continue;
-      // The newest blob files usually have the least garbage, so they are left alone if there is room.
+      // The newest blob files usually have the least garbage, so they are left alone if there is
+      // room.
       begin_full_compaction(group, database_.disk_space().is_below_reserve()
                                        ? 0
                                        : max_dead_bytes(group, is_idle) / 4);
     }
   }
-  // Returns how many dead (deleted or overwritten) bytes start a full compaction. A busy node waits until a
-  // quarter of the group's bytes on disk are dead. A node that is idle or short of disk space starts earlier.
+  // Returns how many dead (deleted or overwritten) bytes start a full compaction. A busy node waits
+  // until a quarter of the group's bytes on disk are dead. A node that is idle or short of disk
+  // space starts earlier.
   [[nodiscard]] std::uint64_t max_dead_bytes(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinDeadBytesToCompact = 16 << 20;
     // A busy node leaves this much deleted data on disk, because more may be deleted soon.

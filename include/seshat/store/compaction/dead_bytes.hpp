@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compaction/dead_bytes.hpp - estimates how many bytes in a group's table files are dead.
+// seshat/store/compaction/dead_bytes.hpp - estimates how many bytes in a group's table files are
+// dead.
 //
 // A row is dead if it was deleted or overwritten, is a tombstone, or belongs to an emptied
 // database. Counting tombstones is not enough, because the row that a tombstone deletes may have
@@ -14,8 +15,8 @@
 // installation. Its standard error is about 5 % of the tables' size, or more if the rows of one
 // block compress very differently.
 //
-// A value in a blob file counts as a part of the table that points to it. Once a merge has dropped the
-// pointer, RocksDB counts the value as garbage, so no estimate is needed.
+// A value in a blob file counts as a part of the table that points to it. Once a merge has dropped
+// the pointer, RocksDB counts the value as garbage, so no estimate is needed.
 //
 // Threads: any. estimate_dead_bytes() blocks on the disk.
 #ifndef SESHAT_STORE_COMPACTION_DEAD_BYTES_HPP
@@ -63,7 +64,8 @@ inline constexpr const char* kBlobBytesProperty = "seshat.blob_bytes";
   return hash_sampled_value(pointer) + 'b';
 }
 
-// Returns the stored size of a blob. Its pointer has the varints type, file, offset and size (db/blob/blob_index.h in RocksDB).
+// Returns the stored size of a blob. Its pointer has the varints type, file, offset and size
+// (db/blob/blob_index.h in RocksDB).
 [[nodiscard]] inline std::uint64_t blob_size_bytes(const rocksdb::Slice& pointer) {
   collections::ByteReader in(pointer.ToStringView());
   for (int i = 0; i < 3; ++i) (void)in.read_varint();
@@ -117,8 +119,8 @@ class RowSampler final : public rocksdb::TablePropertiesCollector {
     block_bytes_ = 0;
     add_due_samples(current_block_sample_);
   }
-  // One sample is due every sample_distance_bytes_, so a large block or blob adds `sample` several times.
-  // When there are kMaxSamples, drops half of them and doubles the distance.
+  // One sample is due every sample_distance_bytes_, so a large block or blob adds `sample` several
+  // times. When there are kMaxSamples, drops half of them and doubles the distance.
   void add_due_samples(const std::string& sample) {
     while ((samples_.size() + 1) * sample_distance_bytes_ <= block_offset_ + blob_bytes_) {
       samples_.push_back(sample);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/store/compaction/filters.hpp - removes rows that nobody needs any more: deleted log entries, and
-// the rows of emptied databases. store/compaction/compactor.hpp decides when applied data is compacted.
+// seshat/store/compaction/filters.hpp - removes rows that nobody needs any more: deleted log
+// entries, and the rows of emptied databases. store/compaction/compactor.hpp decides when applied
+// data is compacted.
 //
 // Log entries: a log starts after its base, a record that names the last deleted entry
 // (store/log.hpp). Rows before the base are ignored, so they need no tombstones. Tombstones would

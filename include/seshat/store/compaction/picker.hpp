@@ -16,9 +16,10 @@
 //
 // A table that overlaps too much of the next level, such as a table of tombstones, is split first.
 //
-// Merges do not copy the values in blob files. RocksDB deletes such a file when no table points to it. So
-// a full compaction ends with passes over the blob files, oldest first. A pass takes as many files as fit,
-// and rewrites each table that points to them, which copies their live values to new files.
+// Merges do not copy the values in blob files. RocksDB deletes such a file when no table points to
+// it. So a full compaction ends with passes over the blob files, oldest first. A pass takes as many
+// files as fit, and rewrites each table that points to them, which copies their live values to new
+// files.
 //
 // Threads: none inside. It does no I/O.
 #ifndef SESHAT_STORE_COMPACTION_PICKER_HPP
@@ -162,7 +163,8 @@ class CompactionPicker {
     return step.input_table_names.empty() ? pick_blob_step(plan) : std::optional(std::move(step));
   }
 
-  // Returns whether there are many small blob files. Each flush creates one, and merges do not join them.
+  // Returns whether there are many small blob files. Each flush creates one, and merges do not join
+  // them.
   [[nodiscard]] bool has_too_many_blob_files() const {
     return blob_files().size() > max_blob_file_count();
   }
@@ -196,8 +198,8 @@ class CompactionPicker {
     return 0;
   }
 
-  // Returns the next step of a pass over blob files. A pass frees no space before its last step. So it never
-  // grows after it has begun, but it shrinks with the free space.
+  // Returns the next step of a pass over blob files. A pass frees no space before its last step. So
+  // it never grows after it has begun, but it shrinks with the free space.
   [[nodiscard]] std::optional<CompactionStep> pick_blob_step(FullCompactionPlan& plan) const {
     if (blob_files().empty()) return std::nullopt;
     const bool is_in_pass = blob_files().front().blob_file_number <= plan.last_blob_file_of_pass;
