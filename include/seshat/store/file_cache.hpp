@@ -23,17 +23,14 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#include <atomic>
 #include <cerrno>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
-#include <mutex>
 #include <string>
 #include <string_view>
 #include <system_error>
 #include <utility>
-#include <vector>
 
 namespace seshat {
 
@@ -61,23 +58,14 @@ namespace file_cache_detail {
   return rocksdb::status_to_io_status(rocksdb::Status::Incomplete());
 }
 
-// Owns a file descriptor.
-struct Descriptor {
-  explicit Descriptor(int open_fd) : fd(open_fd) {}
-  ~Descriptor() { close(); }
-  void close() {
-    if (const int open_fd = fd.exchange(-1); open_fd >= 0) ::close(open_fd);
-  }
-
-  std::atomic<int> fd;
-};
-
-// A table file or blob file whose reads obey NonblockingReadScope. RocksDB's own file class can't
-// be used, because it hides the file descriptor that preadv2() needs.
+// A table file whose reads obey NonblockingReadScope. RocksDB's own file class can't be used,
+// because it hides the file descriptor that preadv2() needs.
 class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
-  NonblockingSstFile(std::shared_ptr<Descriptor> file, std::string path)
-      : file_(std::move(file)), path_(std::move(path)) {}
+  NonblockingSstFile(int fd, std::string path) : fd_(fd), path_(std::move(path)) {}
+  ~NonblockingSstFile() override { ::close(fd_); }
+  NonblockingSstFile(const NonblockingSstFile&) = delete;
+  NonblockingSstFile& operator=(const NonblockingSstFile&) = delete;
 
   rocksdb::IOStatus Read(std::uint64_t offset, std::size_t size_bytes, const rocksdb::IOOptions&,
                          rocksdb::Slice* result, char* destination,
@@ -91,7 +79,7 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
     std::size_t total_bytes_read = 0;
     while (total_bytes_read < size_bytes) {
       const ssize_t bytes_read =
-          ::pread(file_->fd, destination + total_bytes_read, size_bytes - total_bytes_read,
+          ::pread(fd_, destination + total_bytes_read, size_bytes - total_bytes_read,
                   static_cast<off_t>(offset + total_bytes_read));
       if (bytes_read == 0) break;  // the end of the file
       if (bytes_read > 0) total_bytes_read += static_cast<std::size_t>(bytes_read);
@@ -108,7 +96,7 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
   void Hint([[maybe_unused]] AccessPattern pattern) override {
 #ifdef POSIX_FADV_RANDOM
     if (pattern == kRandom && !path_.ends_with(".blob"))
-      (void)::posix_fadvise(file_->fd, 0, 0, POSIX_FADV_RANDOM);
+      (void)::posix_fadvise(fd_, 0, 0, POSIX_FADV_RANDOM);
 #endif
   }
 
@@ -124,13 +112,13 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
     ssize_t bytes_read = -1;
     if (size_bytes <= kMaxNonblockingReadBytes) {
 #ifdef RWF_NOWAIT
-      bytes_read = ::preadv2(file_->fd, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
+      bytes_read = ::preadv2(fd_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
 #endif
     }
     return bytes_read == static_cast<ssize_t>(size_bytes);
   }
 
-  const std::shared_ptr<Descriptor> file_;
+  const int fd_;
   const std::string path_;
 };
 
@@ -151,41 +139,9 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
     const int fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
     // On failure, let RocksDB try to open the file, so that the caller gets RocksDB's usual error.
     if (fd < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
-    const auto file = std::make_shared<Descriptor>(fd);
-    *result = std::make_unique<NonblockingSstFile>(file, path);
-    if (!path.ends_with(".blob")) return {};
-    const std::lock_guard lock(mutex_);
-    std::erase_if(open_blob_files_, [](const auto& entry) { return entry.second.expired(); });
-    open_blob_files_.emplace_back(path, file);
+    *result = std::make_unique<NonblockingSstFile>(fd, path);
     return {};
   }
-
-  // RocksDB 7.8 keeps a deleted blob file open in its table cache, so its disk space would not
-  // return. Nothing reads a file that RocksDB deletes, or renames in order to delete it later. So
-  // these two functions close it.
-  rocksdb::IOStatus DeleteFile(const std::string& path, const rocksdb::IOOptions& options,
-                               rocksdb::IODebugContext* debug) override {
-    close_blob_file(path);
-    return FileSystemWrapper::DeleteFile(path, options, debug);
-  }
-  rocksdb::IOStatus RenameFile(const std::string& path, const std::string& new_path,
-                               const rocksdb::IOOptions& options,
-                               rocksdb::IODebugContext* debug) override {
-    close_blob_file(path);
-    return FileSystemWrapper::RenameFile(path, new_path, options, debug);
-  }
-
- private:
-  void close_blob_file(const std::string& path) {
-    const std::lock_guard lock(mutex_);
-    for (const auto& [open_path, weak_file] : open_blob_files_) {
-      if (const auto file = open_path == path ? weak_file.lock() : nullptr) file->close();
-    }
-  }
-
-  std::mutex mutex_;
-  std::vector<std::pair<std::string, std::weak_ptr<Descriptor>>>
-      open_blob_files_;  // with their paths
 };
 
 }  // namespace file_cache_detail
