@@ -30,6 +30,7 @@
 #include "seshat/collections/encoded_page.hpp"
 #include "seshat/collections/page.hpp"
 #include "seshat/collections/page_rows.hpp"
+#include "seshat/collections/traversal.hpp"
 
 namespace seshat::collections {
 
@@ -40,13 +41,6 @@ struct TreeRoot {
 
   friend bool operator==(const TreeRoot&, const TreeRoot&) = default;
 };
-
-struct Element {
-  std::string_view key;
-  std::string_view value;
-};
-
-enum class Direction : std::uint8_t { kForward, kBackward };
 
 // A B+ tree that stores each page in one row, and finds elements by key or by rank.
 class Tree {
@@ -92,7 +86,6 @@ class Tree {
   void insert_many_at(std::uint64_t rank, std::span<const Element> elements);
 
  private:
-  static constexpr std::size_t kMaxLevels = 40;
   static constexpr std::size_t kMinChildrenToSplitInnerPage = 4;
 
   // One page on the search path from the root to a leaf.
@@ -147,9 +140,6 @@ class Tree {
   // Returns the element that the last search found. Returns an empty element if the search found
   // nothing, or if a read failed.
   [[nodiscard]] Element found_element();
-  // Returns the full key and value of `entry`. A large element is read from its overflow row and
-  // assembled in `element_buffer`.
-  [[nodiscard]] Element load_element(const Entry& entry, std::string& element_buffer);
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t overflow_page_number);
@@ -206,12 +196,6 @@ class Tree {
   // Frees the overflow rows or subtrees of entries that were removed from a page.
   void free_removed_entries(std::uint8_t level, std::vector<Entry> removed_entries);
 
-  template <class Visit>
-  bool visit_entry(const Entry& entry, Visit& visit, std::string& element_buffer);
-  template <class Visit>
-  bool visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count,
-                     Direction direction, Visit& visit, std::size_t depth);
-
   PageRows& page_rows_;
   TreeRoot& root_;
   // The pages from the root to a leaf. The vector must not reallocate, because string views point
@@ -258,9 +242,7 @@ inline Tree::~Tree() {
 
 inline bool Tree::read_page(std::uint64_t page_number, PathNode& node) {
   node.page_number = page_number;
-  if (!page_rows_.read(page_number, node.bytes)) return false;
-  if (!decode(node.bytes, node.page) || node.page.entries.empty()) return page_rows_.fail();
-  return page_rows_.try_charge_work(node.page.entries.size() * kWorkPerElementDecode);
+  return read_and_decode(page_rows_, page_number, node.bytes, node.page);
 }
 
 // Reads page `page_number` into search_path_[depth]. The page is read even if search_path_ still
@@ -284,26 +266,12 @@ inline void Tree::write_page(PathNode& node) {
   page_rows_.write(node.page_number, page_buffer_);
 }
 
-inline Element Tree::load_element(const Entry& entry, std::string& element_buffer) {
-  if (entry.page_number == 0) return {entry.key, entry.value};
-  std::string overflow_bytes;
-  if (!page_rows_.read(entry.page_number, overflow_bytes)) return {};
-  element_buffer.assign(entry.key);
-  element_buffer += overflow_bytes;
-  if (element_buffer.size() != entry.key_size_bytes + entry.value_size_bytes) {
-    (void)page_rows_.fail();
-    return {};
-  }
-  const std::string_view bytes = element_buffer;
-  return {bytes.substr(0, entry.key_size_bytes), bytes.substr(entry.key_size_bytes)};
-}
-
 // Compares the entry's key with `key`, like strcmp(). Reads the overflow row only if needed.
 inline int Tree::compare_key(const Entry& entry, std::string_view key) {
   if (entry.key.size() == entry.key_size_bytes) return entry.key.compare(key);
   const int prefix_comparison = entry.key.compare(key.substr(0, entry.key.size()));
   return prefix_comparison != 0 ? prefix_comparison
-                                : load_element(entry, compare_buffer_).key.compare(key);
+                                : load_element(page_rows_, entry, compare_buffer_).key.compare(key);
 }
 
 inline bool Tree::descend_to_key(std::string_view key) {
@@ -380,53 +348,15 @@ inline Tree::SearchResult Tree::find(std::string_view key) {
 
 inline Element Tree::found_element() {
   if (!has_found_element_ || page_rows_.failed()) return {};
-  return load_element(entry_at_search_position(), element_buffer_);
+  return load_element(page_rows_, entry_at_search_position(), element_buffer_);
 }
 
 template <class Visit>
 bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit) {
   if (first_rank >= root_.count || count == 0) return !page_rows_.failed();
   count = std::min(count, root_.count - first_rank);
-  (void)visit_subtree(root_.page_number, first_rank, count, direction, visit, 0);
+  (void)visit_subtree(page_rows_, root_.page_number, first_rank, count, direction, visit, 0);
   return !page_rows_.failed();
-}
-
-// Visits one element, unless its row can't be read. Returns false if the traversal must stop.
-template <class Visit>
-bool Tree::visit_entry(const Entry& entry, Visit& visit, std::string& element_buffer) {
-  const Element element = load_element(entry, element_buffer);
-  return !page_rows_.failed() && visit(element) && !page_rows_.failed();
-}
-
-template <class Visit>
-bool Tree::visit_subtree(std::uint64_t page_number, std::uint64_t first_rank, std::uint64_t count,
-                         Direction direction, Visit& visit, std::size_t depth) {
-  PathNode node;
-  if (depth == kMaxLevels) return page_rows_.fail();
-  if (!read_page(page_number, node)) return false;
-  const std::vector<Entry>& entries = node.page.entries;
-  const bool is_leaf = node.page.is_leaf();
-  if (is_leaf && !page_rows_.try_charge_work(count * kWorkPerElementVisit)) return false;
-  const bool is_forward = direction == Direction::kForward;
-  const std::uint64_t end_rank = first_rank + count;
-  // The number of elements in this subtree that come before `entry`.
-  std::uint64_t preceding_element_count = is_forward ? 0 : node.page.element_count();
-  std::string element_buffer;
-  for (std::size_t i = 0; i < entries.size(); ++i) {
-    const Entry& entry = entries[is_forward ? i : entries.size() - 1 - i];
-    if (!is_forward) preceding_element_count -= entry.count;
-    const std::uint64_t overlap_begin = std::max(first_rank, preceding_element_count);
-    const std::uint64_t overlap_end = std::min(end_rank, preceding_element_count + entry.count);
-    if (overlap_begin < overlap_end) {
-      const bool should_continue =
-          is_leaf ? visit_entry(entry, visit, element_buffer)
-                  : visit_subtree(entry.page_number, overlap_begin - preceding_element_count,
-                                  overlap_end - overlap_begin, direction, visit, depth + 1);
-      if (!should_continue) return false;
-    }
-    if (is_forward) preceding_element_count += entry.count;
-  }
-  return true;
 }
 
 // ---- Changing -----------------------------------------------------------------------------------
@@ -480,7 +410,7 @@ inline void Tree::insert_at_search_position(std::string_view key, std::string_vi
 
 inline void Tree::replace_at_search_position(std::string_view value) {
   Entry entry = entry_at_search_position();
-  const std::string_view key = load_element(entry, replace_buffer_).key;
+  const std::string_view key = load_element(page_rows_, entry, replace_buffer_).key;
   if (page_rows_.failed()) return;
   entry = make_leaf_entry(key, value, entry.page_number);
   splice_leaf(true, &entry);
@@ -777,8 +707,8 @@ inline void Tree::split_page(std::size_t depth, std::size_t changed_entry_index)
 
 // Returns the shortest prefix of the right key that is greater than the left key.
 inline std::string_view Tree::make_separator_key(const Entry& left, const Entry& right) {
-  const std::string_view left_key = load_element(left, compare_buffer_).key;
-  const std::string_view right_key = load_element(right, element_buffer_).key;
+  const std::string_view left_key = load_element(page_rows_, left, compare_buffer_).key;
+  const std::string_view right_key = load_element(page_rows_, right, element_buffer_).key;
   const auto first_difference =
       std::mismatch(left_key.begin(), left_key.end(), right_key.begin(), right_key.end()).second;
   const auto common_prefix_bytes = static_cast<std::size_t>(first_difference - right_key.begin());
