@@ -6,6 +6,7 @@
 #include <random>
 #include <thread>
 
+#include "bulk.hpp"
 #include "chaos.hpp"
 #include "disks.hpp"
 
@@ -148,8 +149,8 @@ TEST_CASE(
   chaos.finish();
 }
 
-// The node must stop and report the reason. It notices a full disk only when its log needs more space,
-// and it reserves 256 KB in advance (store/wal.hpp). So write large values.
+// The node must stop and report the reason. It notices a full disk only when its log needs more
+// space, and it reserves 256 KB in advance (store/wal.hpp). So write large values.
 void check_ended(Cluster& cluster, int node) {
   ClusterClient client = cluster.cluster_client();
   const Arguments large = {"SET", "large", std::string(60'000, 'x')};
@@ -373,6 +374,26 @@ TEST_CASE("chaos, power failure of the leader, a follower and all nodes: no sync
       return chaos.cluster.client(chaos.cluster.leader()).ask("GET", "pages") == pages;
     }));
   }
+  chaos.finish();
+}
+
+TEST_CASE("chaos, power failures while blob files are written and rewritten lose no large value",
+          "[.][chaos]") {
+  if (skips(why_no_disks())) return;
+  OnDisks<LoopDisk> on;
+  Chaos& chaos = on.chaos;
+  chaos.start();
+  BulkLoad bulk(chaos.cluster,
+                {.keys = 4'000, .value_bytes = 16'000, .connections = 2, .batch = 8});
+  for (std::uint64_t round = 0; round < 8; ++round) {
+    REQUIRE(bulk.await_more(2'500 + 300 * round, 120s));
+    chaos.fault("all lose power");
+    cut_power(on, chaos.cluster.nodes());
+    start_again(on, chaos.cluster.nodes());
+  }
+  bulk.stop();
+  CHECK(bulk.unexpected_replies() == std::vector<std::string>());
+  CHECK(bulk.wrong(chaos.cluster) == std::vector<std::string>());
   chaos.finish();
 }
 

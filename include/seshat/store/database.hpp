@@ -28,13 +28,13 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <initializer_list>
 #include <iterator>
 #include <memory>
 #include <mutex>
 #include <optional>
 #include <shared_mutex>
 #include <string>
-#include <unordered_map>
 #include <utility>
 #include <vector>
 
@@ -206,7 +206,7 @@ class StoreDatabase {
   // Changes RocksDB's options of a column family. Blocks on the disk. Any thread may call it.
   [[nodiscard]] rocksdb::Status set_options(
       rocksdb::ColumnFamilyHandle& column_family,
-      const std::unordered_map<std::string, std::string>& options) {
+      std::initializer_list<std::pair<const std::string, std::string>> options) {
     const std::lock_guard options_lock(options_mutex_);
     const std::shared_lock lock(column_families_mutex_);
     return db_->SetOptions(&column_family, options);

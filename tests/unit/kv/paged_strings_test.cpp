@@ -165,7 +165,7 @@ TEST_CASE("only commands that need a large value read it", "[strings]") {
   Replica r;
   r.run("SET a " + std::string(5000, 'x'));
   r.map.bytes.lower_bound(std::string(1, kPageRowPrefix))->second.clear();
-  for (const char* line : {"EXISTS a", "STRLEN a", "EXPIRE a 9", "KEYS *", "RENAME a b"}) {
+  for (const char* line : {"EXISTS a", "STRLEN a", "EXPIRE a 9", "TYPE a", "RENAME a b"}) {
     CHECK_FALSE(r.run(line).empty());
     CHECK_FALSE(r.failed);
   }

@@ -131,7 +131,9 @@ TEST_CASE("large values that expire together are removed by several entries", "[
     set.max_value_size_bytes = value.size();
     const std::string key = std::to_string(i);
     set.arguments = {"set", key, value, "pxat", "10"};
-    REQUIRE_FALSE(r.is_too_large(encoded(set, kMaxSteps)));
+    set.max_steps = kMaxSteps;
+    set.cluster_version = ClusterVersion::k1_1;  // which stores a value with its key
+    REQUIRE_FALSE(r.is_too_large(codec::encode(set)));
   }
   ExpiryScheduler expiry;
   int entries = 0;

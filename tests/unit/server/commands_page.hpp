@@ -120,7 +120,7 @@ Commands have the time complexity that Redis documents, except in these cases. `
 
 | case | cost |
 |---|---|
-| a string that was written as a whole, by `SET`, `BITOP` or a restore | any command reads all of it, even `EXISTS`, `STRLEN` or `GETRANGE`. `EXPIRE` and `RENAME` write it again. Above 8 KB, the first `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` [splits it into pages](storage.md#large-strings). These commands are then quick until the next `SET` |
+| a string that was written as a whole, by `SET`, `BITOP` or the restore of a string that is not sparse | `GETRANGE` and `GETBIT` read all of it. Above 8 KB, the first `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` [splits it into pages](storage.md#large-strings). These commands are then quick until the next `SET` |
 | `MOVE` | copies all elements |
 | `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. So a million elements can exceed [the limit for one reply](concurrency.md#bounds), even if the reply is short |
 
