@@ -565,10 +565,12 @@ std::string noise(std::size_t size_bytes, std::uint64_t seed) {
   return bytes;
 }
 
-// Inverts 16 bytes of `text` in the tables of a stopped node.
+// Inverts 16 bytes of `text` in the tables and blob files of a stopped node.
 void flip_in_tables(Chaos& chaos, int node, const std::string& text) {
   std::size_t found = 0;
-  for (const fs::path& table : files(chaos, node, ".sst")) {
+  std::vector<fs::path> tables = files(chaos, node, ".sst");
+  for (const fs::path& blob_file : files(chaos, node, ".blob")) tables.push_back(blob_file);
+  for (const fs::path& table : tables) {
     const std::size_t at = read_text(table).find(text);
     if (at == std::string::npos) continue;
     flip(table, at);

@@ -129,6 +129,7 @@ class Node(nodes.Node):
         with contextlib.closing(psycopg2.connect(host=self.data / "sql", port=5432, user="seshat_admin", dbname=dbname)) as connection:
             connection.autocommit = True
             cursor = connection.cursor()
+            cursor.execute("SET search_path = public, extensions")
             cursor.execute(statement)
             return cursor.fetchall() if cursor.description is not None else None
 
