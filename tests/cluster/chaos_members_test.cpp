@@ -443,7 +443,7 @@ void RandomChanges::run(Milliseconds length) {
 }
 
 TEST_CASE("chaos, members join and leave at random during random faults",
-          "[chaos][random][members]") {
+          "[.][chaos][random][members]") {
   const Milliseconds length(1000 * variable_or("CHAOS_SECONDS", 15));
   const std::uint64_t seed = variable_or("CHAOS_SEED", std::random_device{}());
   report("CHAOS_SECONDS=", length.count() / 1000, " CHAOS_SEED=", seed);

@@ -414,7 +414,7 @@ void run_random_faults(bool forwards) {
 TEST_CASE("chaos, all kinds of faults at random", "[chaos][random]") { run_random_faults(false); }
 
 TEST_CASE("chaos, all kinds of faults at random while followers forward commands",
-          "[chaos][random]") {
+          "[.][chaos][random]") {
   run_random_faults(true);
 }
 

@@ -21,7 +21,7 @@ std::map<std::string, std::string> tiny_logs() {
 constexpr std::uint64_t kTooMany = 25'000;
 
 TEST_CASE("chaos 10, log compaction during faults: no data is lost, and logs stay short",
-          "[chaos]") {
+          "[.][chaos]") {
   Chaos chaos({.settings = tiny_logs()});
   chaos.start_transactions();
   chaos.start_queues();

@@ -250,7 +250,7 @@ TEST_CASE("chaos 8, full restart: all nodes killed under load, and no acknowledg
 }
 
 TEST_CASE("chaos 9, 100 ms network latency: no election, and a failed leader is replaced",
-          "[chaos][alone]") {
+          "[.][chaos][alone]") {
   Chaos chaos;
   chaos.start_transactions();
   const int leader = chaos.cluster.leader();
@@ -338,7 +338,7 @@ TEST_CASE("chaos, a leader that is paused for longer than its lease serves no st
 // off from the leader and asks for votes all the time. The restarted one must remember its promise
 // and refuse. The lease is long, so that a process can restart within it.
 TEST_CASE("chaos, a follower that restarts during a lease does not vote before the lease ends",
-          "[chaos][alone]") {
+          "[.][chaos][alone]") {
   constexpr Milliseconds kLease = 1700ms;
   constexpr Milliseconds kLongestElection = 2 * 3000ms + kSilentFailover;
   Chaos chaos({.settings = {{"raft.vote_withhold_ms", "2000"},

@@ -139,7 +139,7 @@ def test_an_old_disk_loses_nothing_while_a_node_with_all_writes_answers(network)
     assert await_ready([witness] + [node.start() for node in others])[1].client().get("kept") == b"1"
 
 
-@pytest.mark.parametrize("is_compacted", [False, True])
+@pytest.mark.parametrize("is_compacted", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted):
     witness, others = set_back_leader(network, "--cluster.auto_join=true", "--raft.snapshot_interval_entries=100")
     network.set_links([witness.host], hosts_of(others), loss_percent=100)

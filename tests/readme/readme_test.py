@@ -134,7 +134,7 @@ def find_unshare():
 
 
 # The tours depend on the timing of elections. deploy.md builds a package, as tests/install does.
-MARKS = {tour: pytest.mark.alone, deploy: pytest.mark.xdist_group("make")}
+MARKS = {tour: pytest.mark.alone, deploy: pytest.mark.xdist_group("make"), recovery: pytest.mark.long}
 
 
 @pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(module, pytest.mark.waits)) for page, module in PAGES.items()])

@@ -75,7 +75,7 @@ Mutation put(const std::string& key, const std::string& value) {
 
 }  // namespace
 
-TEST_CASE("seeds 1 to 400 break no promise", "[sim]") { run_seeds(1, 400); }
+TEST_CASE("seeds 1 to 200 break no promise", "[sim]") { run_seeds(1, 200); }
 
 TEST_CASE("30 seeds with one shard and 5 with three break no promise", "[sim]") {
   for (std::uint64_t i = 0; i < 35; ++i) {

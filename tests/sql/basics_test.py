@@ -349,6 +349,7 @@ def check_connection_limit(node, user, limit):
 
 
 @pytest.mark.waits
+@pytest.mark.long
 def test_bad_installations(start_cluster):
     """a missing, old or different PostgreSQL, and a missing extension, get clear messages"""
     cluster = start_cluster(3, starts=False)

@@ -59,6 +59,7 @@ def restart(node):
     require(lambda: node.page("/ready"), f"node {node.id} is ready")
 
 
+@pytest.mark.long
 def test_planned_handovers(start_cluster):
     """planned handovers lose nothing and need no rewind, and the archive continues through them"""
     cluster = start_cluster(3, CALM, starts=False)
@@ -121,6 +122,7 @@ def test_failing_archive(start_cluster):
     assert any(b"row number 0" in file.read_bytes() for file in disk.glob("archive/*/*/0*"))
 
 
+@pytest.mark.long
 def test_last_copy(start_cluster):
     """commits wait for a majority of copies, and the last replica is cloned before it is promoted"""
     cluster = start_cluster(3)
