@@ -117,7 +117,9 @@ def fuzz_extremes(chance):
             """Runs a write on copies of its keys. In a transaction, nothing blocks."""
             copies = {word: word.replace("{k}", tag) for word in words if str(word).startswith("{k}")}
             setup = [step for key, copy in copies.items() for step in (["DEL", copy], ["COPY", key, copy])]
-            kind, replies = connection.read_all([["MULTI"], *setup, [copies.get(word, word) for word in words], ["EXEC"]])[-1]
+            commands = [["MULTI"], *setup, [copies.get(word, word) for word in words], ["EXEC"]]
+            connection.send_bytes(b"".join(map(encode, commands)))
+            kind, replies = [connection.read() for _ in commands][-1]
             return kind == "*" and replies[-1][0] != "-"
 
         for name in sorted(plain(connection.call("ACL", "CAT", "write"))):
