@@ -271,10 +271,10 @@ def test_large(name, large_cluster):
 
 
 def test_large_writes_together_with_full_caches(large_cluster):
-    filler, value = Connection(large_cluster.await_writer().port), os.urandom(10_000)
+    filler, value = Connection(large_cluster.await_writer().port), os.urandom(4000)  # blobs do not fill the block cache
     assert filler.call("READONLY") == OK
     for command, *rest in ("SET", value), ("GETRANGE", 0, 0):
-        for first in range(0, 100_000, 1000):
+        for first in range(0, 250_000, 1000):
             filler.read_all([(command, key, *rest) for key in range(first, first + 1000)])
     assert info(filler, "mem_row_cache") + info(filler, "mem_block_cache") > 600 << 20
     commands = [("RPUSH", "list", *jobs())]
