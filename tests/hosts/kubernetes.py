@@ -122,7 +122,7 @@ class Kubernetes:
                 if "hostname" in endpoint:
                     names[f"{endpoint['hostname']}.{service}"] = endpoint["addresses"][0]
                 else:
-                    ready += endpoint["addresses"]
+                    ready += [address for address in endpoint["addresses"] if address not in ready]  # a pod may be in two Services
                     names[service] = random.choice(ready)
         for name, (address, seen_at) in self._seen_at.items():
             if names.get(name) != address and time.monotonic() < seen_at + self.stale_s:
