@@ -100,8 +100,9 @@ class Kubernetes:
         while not self.ends.wait(0.3):
             for found in self.api(f"{CORE}/pods")["items"]:
                 uid, name = found["metadata"]["uid"], found["metadata"]["name"]
-                if uid not in self.pods and self._has_volumes(found):
-                    self.api(f"{CORE}/pods/{name}/binding", "POST", {"metadata": {"name": name}, "target": {"name": "machine"}})
+                # A pod that is deleted before it is bound vanishes at once, and must not start.
+                binding = {"metadata": {"name": name, "uid": uid}, "target": {"name": "machine"}}
+                if uid not in self.pods and self._has_volumes(found) and self.api(f"{CORE}/pods/{name}/binding", "POST", binding):
                     self.pods[uid] = Pod(self, found)
                 if uid in self.pods and "deletionTimestamp" in found["metadata"]:
                     self.pods[uid].is_deleted = True
