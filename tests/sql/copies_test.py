@@ -260,6 +260,21 @@ def test_hung_and_overloaded_primary(start_cluster):
 
 
 @pytest.mark.long
+def test_a_leaving_primary_serves_until_it_has_handed_over(start_cluster):
+    """even if that takes longer than the last reports of the other nodes are valid"""
+    cluster = start_cluster(3, CALM)
+    primary, others = cluster.await_healthy(), cluster.replicas()
+    primary.sql("CREATE TABLE t (a int)")
+    with paused(primary.superuser("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")[0]):
+        threading.Thread(target=others[0].seshat, args=["leave", primary.id]).start()
+        require(lambda: "leaving" in others[0].seshat("members").stdout, "it is leaving")
+        others[0].sql("INSERT INTO t SELECT 1 FROM pg_sleep(4)")
+        same(primary.page("/sql"), "ready, primary\n")
+    same(cluster.primary(others).sql("TABLE t"), [(1,)])
+    same(primary.process.wait(60), 0)
+
+
+@pytest.mark.long
 def test_low_disk_and_a_dead_node(start_cluster):
     """SQL is read-only while each commit would need the one disk that is low"""
     cluster = start_cluster(3, {"limits.min_free_disk_mb": 400}, disk_mb=1000)

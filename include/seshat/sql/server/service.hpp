@@ -20,6 +20,7 @@
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <thread>
@@ -423,8 +424,12 @@ inline void Service::publish_status() {
   if (own_report.problem.empty()) own_report.problem = wal_archiver_.unhealthy_reason();
   if (own_report.problem.empty() && status.primary_services)
     own_report.problem = status.primary_services->outbox.any_worker_error();
+  // A leader that is leaving is no longer a member. It needs reports to commit, and to choose its
+  // successor.
+  std::set<NodeId> nodes(status.group_view.members.begin(), status.group_view.members.end());
+  if (status.group_view.leader != NodeId{}) nodes.insert(status.group_view.leader);
   std::vector<NodeId> transfer_candidates;
-  for (const NodeId node : status.group_view.members) {
+  for (const NodeId node : nodes) {
     if (const sql::PostgresReport* report = reports.fresh_report_of(node, now_ms))
       status.reports[node] = *report;
     if (status.report_of(node).can_lead && status.report_of(node).is_caught_up)
@@ -445,7 +450,7 @@ inline void Service::publish_status() {
     return;
   next_report_at_ms_ = now_ms + sql::PostgresReportTable::kReportIntervalMs;
   last_sent_report_ = own_report;
-  for (const NodeId node : status.group_view.members) {
+  for (const NodeId node : nodes) {
     if (node != status.group_view.self)
       environment_.group.send(
           node, {EncodedMessageKind::kSqlReport, protobuf::encode<proto::SqlReport>(own_report)});
