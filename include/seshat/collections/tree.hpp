@@ -432,11 +432,12 @@ inline void Tree::splice_leaf(bool removes_entry, const Entry* new_entry) {
     return write_leaf_and_rebalance(count_delta);
   }
   root_.count += static_cast<std::uint64_t>(count_delta);
-  for (auto node = search_path_.rbegin(); node != search_path_.rend(); ++node) {
-    if (!node->encoded.is_leaf())
-      node->encoded.add_to_count(node->entry_index, static_cast<std::uint64_t>(count_delta));
-    (void)page_rows_.try_charge_work(node->encoded.entry_count() * kWorkPerElementDecode);
-    page_rows_.write(node->page_number, node->encoded.bytes());
+  for (std::size_t depth = search_path_.size(); depth-- > 0;) {
+    PathNode& node = search_path_[depth];
+    if (!node.encoded.is_leaf())
+      node.encoded.add_to_count(node.entry_index, static_cast<std::uint64_t>(count_delta));
+    (void)page_rows_.try_charge_work(node.encoded.entry_count() * kWorkPerElementDecode);
+    page_rows_.write(node.page_number, node.encoded.bytes());
     if (count_delta == 0) return;
   }
 }

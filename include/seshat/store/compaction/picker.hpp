@@ -188,12 +188,13 @@ class CompactionPicker {
   [[nodiscard]] std::uint64_t last_blob_file_to_empty(const FullCompactionPlan& plan) const {
     std::uint64_t garbage_bytes = 0;
     std::uint64_t file_count = 0;
-    for (auto file = blob_files().rbegin(); file != blob_files().rend(); ++file) {
-      if (file->blob_file_number > plan.max_file_number) continue;
-      garbage_bytes += file->garbage_blob_bytes;
+    for (std::size_t i = blob_files().size(); i-- > 0;) {
+      const rocksdb::BlobMetaData& file = blob_files()[i];
+      if (file.blob_file_number > plan.max_file_number) continue;
+      garbage_bytes += file.garbage_blob_bytes;
       if (garbage_bytes > plan.tolerated_blob_garbage_bytes ||
           ++file_count > max_blob_file_count() / 2)
-        return file->blob_file_number;
+        return file.blob_file_number;
     }
     return 0;
   }
