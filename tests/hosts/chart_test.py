@@ -60,7 +60,8 @@ def replace_pods(cluster, command, names):
 
 
 def restart_all(cluster, count=3):
-    replace_pods(cluster, "kubectl delete pod --selector app.kubernetes.io/instance=seshat", [f"seshat-{number}" for number in range(count)])
+    # A rollout may replace a pod at the same time, and kubectl could then wait for the new one to end.
+    replace_pods(cluster, "kubectl delete pod --wait=false --selector app.kubernetes.io/instance=seshat", [f"seshat-{number}" for number in range(count)])
 
 
 def password_of(cluster):
