@@ -21,8 +21,8 @@
 //             snapshot is removed after its last transfer, or if it was not used for a minute. A
 //             snapshot that an administrator requested stays until there is a newer one, disk space
 //             runs short, release_unused_snapshots() is called, or the node stops.
-// Limits:     a follower needs a second snapshot if, during the transfer, the log grows by more
-//             than the size of the first snapshot.
+// Limits:     a follower needs a second snapshot if, during the build and the transfer, the log
+//             grows by more than the size of the first snapshot.
 // Threads:    the loop. `post_to_loop` moves the callbacks of the store and the peers to the loop.
 // Needs:      cluster/replica.hpp, cluster/membership.hpp, cluster/snapshot_io.hpp.
 #ifndef SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
@@ -109,11 +109,14 @@ class SnapshotExchange final : public SnapshotSender {
 
   // ---- the leader
   void send_snapshot(GroupId group, NodeId peer) override;
-  // Sends `peer` the current data, even if the log has all entries that the peer lacks. Does nothing
-  // while the peer is being sent a snapshot.
+  // Sends `peer` the current data, even if the log has all entries that the peer lacks. Does
+  // nothing while the peer is being sent a snapshot.
   void send_new_snapshot(GroupId group, NodeId peer) {
     if (outgoing_transfers_.contains({group, peer})) return;
     peers_awaiting_snapshot_[group].insert(peer);
+    // A build reads all data, which can take minutes. The peer needs the entries of that time, too.
+    log_retentions_[{group, peer}] = {dependencies_.store.data_size_bytes(group),
+                                      dependencies_.clock.now_ms()};
     if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
   }
   void on_log_compacted(GroupId group, Index first_index) {
@@ -166,7 +169,7 @@ class SnapshotExchange final : public SnapshotSender {
   // Lets the log exceed its size limit for a member that was sent a snapshot. That member also
   // needs all entries after the snapshot.
   struct LogRetention {
-    std::uint64_t snapshot_size_bytes = 0;  // size of the snapshot
+    std::uint64_t snapshot_size_bytes = 0;  // an estimate while the snapshot is being built
     std::uint64_t last_reachable_at_ms = 0;
   };
   struct IncomingTransfer {

@@ -48,6 +48,8 @@ class SnapshotStore {
   virtual void compact_log(GroupId group, Index last_index) = 0;
   // Starts flushing the group's applied changes to disk, so that the group's log can be compacted.
   virtual void request_flush(GroupId group) = 0;
+  // Returns the approximate size of the group's applied data on disk.
+  [[nodiscard]] virtual std::uint64_t data_size_bytes(GroupId /*group*/) const { return 0; }
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
   // Returns whether the disk is so full that snapshots should be deleted to leave room for

@@ -117,8 +117,6 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void reclaim_disk_space(const ReclaimCallback& on_done) { on_done({}); }
 
   [[nodiscard]] virtual StoreStats stats() const = 0;
-  // Returns the approximate size of the group's applied data.
-  [[nodiscard]] virtual std::uint64_t data_size_bytes(GroupId /*group*/) const { return 0; }
 };
 
 // Opens the data directory that `config` names, or returns the Error of Store::open(). The body is

@@ -1,5 +1,5 @@
-// When logs are cut, and who is sent which snapshot: one node over a disk in memory, in virtual time.
-// Its follower is played by the test; snapshots go to it over real sockets.
+// When logs are cut, and who is sent which snapshot: one node over a disk in memory, in virtual
+// time. Its follower is played by the test; snapshots go to it over real sockets.
 #include <algorithm>
 #include <atomic>
 #include <chrono>
@@ -414,7 +414,8 @@ void change_kept(MemoryDisk& disk, const std::string& extension,
 
 }  // namespace
 
-// ---- Cutting ----------------------------------------------------------------------------------------
+// ---- Cutting
+// ----------------------------------------------------------------------------------------
 
 TEST_CASE("large values: the log is cut by its bytes, however few entries they are",
           "[snapshot][exchange][waits]") {
@@ -454,7 +455,8 @@ TEST_CASE("a log is cut early only while it fills within seconds", "[snapshot][e
   CHECK((site.first_index() > written) == is_quick);
 }
 
-// ---- The log behind a snapshot that is on its way ---------------------------------------------------
+// ---- The log behind a snapshot that is on its way
+// ---------------------------------------------------
 
 TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is on its way",
           "[snapshot][exchange][waits]") {
@@ -510,6 +512,28 @@ TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is o
   }
 }
 
+TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is being built",
+          "[snapshot][exchange][waits]") {
+  MemoryDisk disk;
+  Builds builds(disk);
+  Site site(disk, max_log_size(1 * kMegabyte));
+  site.lead();
+  site.write(60, 50 * kKilobyte);
+  site.outgrow(Index{30});
+  REQUIRE(site.pass_until([&] { return site.store().data_size_bytes(kData) > 2 * kMegabyte; }));
+  builds.gate.close();
+  site.add_follower();
+  CHECK(site.pass_until([&] { return builds.count() == 1; }));
+  const Index built = site.last_index();
+  site.write(40, 50 * kKilobyte);
+  site.pass(1'000);
+  CHECK(site.first_index() <= built);
+  site.follower_is_up = false;
+  site.pass(15'000);
+  CHECK(site.pass_until([&] { return site.first_index() > built; }));
+  builds.gate.open();
+}
+
 TEST_CASE("a snapshot is asked for again while it is on its way: the log stays that it needs",
           "[snapshot][exchange][waits]") {
   MemoryDisk disk;
@@ -531,7 +555,8 @@ TEST_CASE("a snapshot is asked for again while it is on its way: the log stays t
   CHECK(site.offered.indexes().size() == 1);
 }
 
-// ---- Snapshots that are kept, and go ----------------------------------------------------------------
+// ---- Snapshots that are kept, and go
+// ----------------------------------------------------------------
 
 TEST_CASE("a snapshot that an administrator asked for stays; those for members go after use",
           "[snapshot][exchange][waits]") {
@@ -685,7 +710,8 @@ TEST_CASE("a node that loses its leadership while it opens a snapshot does not s
   }
 }
 
-// ---- A snapshot that comes in -----------------------------------------------------------------------
+// ---- A snapshot that comes in
+// -----------------------------------------------------------------------
 
 // Offers the same snapshot at each call, and returns the writer that the node has chosen for it.
 std::shared_ptr<SnapshotWriter> offer_snapshot(Site& site) {
