@@ -15,6 +15,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <cstring>
 #include <string_view>
 
 namespace seshat {
@@ -76,9 +77,25 @@ Crc update_crc(std::string_view bytes, Crc crc, const Tables<Crc>& tables) {
   return crc;
 }
 
+#if defined(__x86_64__) && defined(__GNUC__)
+// Takes all whole words out of `bytes`, with the processor's instruction for CRC-32C.
+[[gnu::target("sse4.2")]] inline std::uint32_t take_words(std::string_view& bytes,
+                                                          std::uint64_t crc) {
+  for (std::uint64_t word = 0; bytes.size() >= sizeof word; bytes.remove_prefix(sizeof word)) {
+    std::memcpy(&word, bytes.data(), sizeof word);
+    crc = __builtin_ia32_crc32di(crc, word);
+  }
+  return static_cast<std::uint32_t>(crc);
+}
+#endif
+
 }  // namespace crc_detail
 
 inline std::uint32_t crc32c(std::string_view bytes, std::uint32_t previous_crc) {
+#if defined(__x86_64__) && defined(__GNUC__)
+  if (__builtin_cpu_supports("sse4.2"))
+    previous_crc = ~crc_detail::take_words(bytes, ~previous_crc);
+#endif
   return ~crc_detail::update_crc(bytes, ~previous_crc, crc_detail::kCrc32cTables);
 }
 
