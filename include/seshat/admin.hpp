@@ -62,6 +62,8 @@ class HttpEndpoint {
   // Sets the password that HTTP clients must send. Changing it to a non-empty password closes all
   // event streams, so that browsers must authenticate again.
   virtual void set_password(std::string password) = 0;
+  // Sets the users who may read /metrics with a password of their own.
+  virtual void set_metrics_users(PasswordCheck is_metrics_user) = 0;
   // Sets the HTTP addresses of all nodes. A web page loaded from one of these addresses may read
   // this node's event stream.
   virtual void set_member_http_addresses(std::vector<std::string> addresses) = 0;

@@ -60,6 +60,8 @@ def test_prometheus_scrapes_from_another_host(network, folder):
     for number in 1, 2, 3:
         Host(network, f"kv-{number}").start(SESHAT, f"--config={folder}/seshat.toml", f"--id={number}", f"--data-dir={folder}/data-{number}")
     monitor = Host(network, "monitor")
+    add_user = f"redis-cli -c -h kv-1 -a {password} ACL SETUSER prometheus on >{password} +info"
+    assert eventually(lambda: monitor.run(*add_user.split()).stdout == "OK\n", 60, 0.5)
     monitor.start("prometheus", f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/series")
     assert eventually(lambda: '"9"' in monitor.run("curl", "localhost:9090/api/v1/query?query=sum(cluster_nodes_healthy)").stdout, 60, 0.5)
 

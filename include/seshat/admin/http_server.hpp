@@ -268,6 +268,11 @@ class HttpServer final : public HttpEndpoint {
     wake();
   }
 
+  void set_metrics_users(PasswordCheck is_metrics_user) override {
+    const std::lock_guard lock(mutex_);
+    access_rules_.is_metrics_user = std::move(is_metrics_user);
+  }
+
   void set_member_http_addresses(std::vector<std::string> addresses) override {
     const std::lock_guard lock(mutex_);
     access_rules_.member_http_addresses = std::move(addresses);

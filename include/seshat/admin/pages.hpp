@@ -33,6 +33,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -65,12 +66,16 @@ struct HttpRequest {
   std::string_view sec_fetch_site = {};
 };
 
+// Returns whether the password is that of the user. Any thread may call it.
+using PasswordCheck = std::function<bool(std::string_view user, std::string_view password)>;
+
 // The access rules of the HTTP endpoint. They can change while the node runs.
 struct HttpAccessRules {
   std::vector<std::string> allowed_hosts;  // names allowed in the Host header, besides IP addresses
   std::string password;                    // empty: no password is required
   bool requires_client_certificate = false;
   std::vector<std::string> member_http_addresses = {};  // the HTTP addresses of all nodes, if known
+  PasswordCheck is_metrics_user = {};                   // further users, who may read only /metrics
 };
 
 // The data from which pages are rendered.
@@ -90,6 +95,7 @@ struct Page {
   enum class AccessLevel : std::uint8_t {
     kEveryone,
     kAuthenticated,  // clients that pass the configured password and certificate checks
+    kMetricsUsers,   // like kAuthenticated, but HttpAccessRules::is_metrics_user counts, too
     // Like kAuthenticated, but the web pages of other nodes are allowed too (CORS).
     kAuthenticatedCrossOrigin,
   };
@@ -211,7 +217,7 @@ inline constexpr std::array kPages = {
          pages::kTextContentType, &pages::render_key_readiness},
     Page{"/sql", Page::AccessLevel::kEveryone, Page::RequiredInput::kMetrics,
          pages::kTextContentType, &pages::render_sql_readiness},
-    Page{"/metrics", Page::AccessLevel::kAuthenticated, Page::RequiredInput::kMetrics,
+    Page{"/metrics", Page::AccessLevel::kMetricsUsers, Page::RequiredInput::kMetrics,
          pages::kPrometheusContentType, &pages::render_metrics},
     Page{"/", Page::AccessLevel::kAuthenticated, Page::RequiredInput::kClusterPage,
          pages::kHtmlContentType, &pages::render_cluster_page},
@@ -304,6 +310,18 @@ inline std::string decode_basic_auth(std::string_view header) {
   return credentials;
 }
 
+inline bool has_password_for(const HttpRequest& request, const Page* page,
+                             const HttpAccessRules& access_rules) {
+  const std::string credentials = decode_basic_auth(request.authorization);
+  if (!access_rules.password.empty() &&
+      constant_time_equals(credentials, "default:" + access_rules.password))
+    return true;
+  const std::size_t colon = credentials.find(':');
+  return page != nullptr && page->access_level == Page::AccessLevel::kMetricsUsers &&
+         colon != std::string::npos && access_rules.is_metrics_user &&
+         access_rules.is_metrics_user(credentials.substr(0, colon), credentials.substr(colon + 1));
+}
+
 }  // namespace admin_detail
 
 // Checks a request against the access rules. Returns the error response, or nullopt if the request
@@ -316,10 +334,7 @@ inline std::string decode_basic_auth(std::string_view header) {
 [[nodiscard]] inline std::optional<PageResponse> check_page_access(
     const HttpRequest& request, const Page* page, const HttpAccessRules& access_rules) {
   if (request.method != "GET") return PageResponse{405, "only GET is allowed\n"};
-  const bool has_correct_password =
-      !access_rules.password.empty() &&
-      constant_time_equals(admin_detail::decode_basic_auth(request.authorization),
-                           "default:" + access_rules.password);
+  const bool has_correct_password = admin_detail::has_password_for(request, page, access_rules);
   if (!has_correct_password && !request.host.empty() &&
       !admin_detail::is_allowed_host_header(request.host, access_rules.allowed_hosts)) {
     return PageResponse{403,
@@ -347,7 +362,9 @@ inline std::string decode_basic_auth(std::string_view header) {
   }
   if (access_rules.password.empty() || has_correct_password) return std::nullopt;
   if (page->is_event_stream() && request.has_valid_token) return std::nullopt;
-  return PageResponse{401, "needs the user default and the password of client.requirepass\n"};
+  return PageResponse{401,
+                      "needs the user default and the password of client.requirepass; /metrics "
+                      "also accepts ACL users who may run INFO\n"};
 }
 
 }  // namespace seshat

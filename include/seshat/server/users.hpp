@@ -109,6 +109,7 @@ class Users {
   [[nodiscard]] bool is_from_acl_file(std::string_view name) const {
     return acl_file_accounts_.contains(name);
   }
+  [[nodiscard]] std::size_t cluster_user_count() const { return cluster_accounts_.size(); }
   // Returns the names of all users, sorted.
   [[nodiscard]] std::vector<std::string> names() const {
     std::vector<std::string> names;
