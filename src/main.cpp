@@ -108,6 +108,7 @@ int run(int argc, char** argv) {
     return *exit_code;
   }
   seshat::ignore_sighup();
+  seshat::fork_if_pid_1();
   const seshat::SettingsLoader load = [&] {
     return seshat::load_server_settings(arguments, environment);
   };

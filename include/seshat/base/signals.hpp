@@ -7,6 +7,7 @@
 #define SESHAT_BASE_SIGNALS_HPP
 
 #include <pthread.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include <csignal>
@@ -46,6 +47,32 @@ inline void set_up_signal_handling() {
   exit_on_signal_if_pid_1(SIGHUP);
   (void)std::signal(SIGPIPE, SIG_IGN);
   (void)std::signal(SIGTTOU, SIG_IGN);
+}
+
+// If this is PID 1, returns in a child process, and PID 1 acts as its init: it passes signals on,
+// and ends with the child's exit code. It also reaps the orphans of PostgreSQL and of health
+// probes, which would otherwise use up the container's process ids.
+inline void fork_if_pid_1() {
+#ifdef __linux__
+  if (getpid() != 1) return;
+  sigset_t all_signals{};
+  sigset_t old_mask{};
+  sigfillset(&all_signals);
+  pthread_sigmask(SIG_BLOCK, &all_signals, &old_mask);
+  (void)std::signal(SIGCHLD, SIG_DFL);
+  for (const pid_t child = fork(); child > 0;) {
+    siginfo_t info{};
+    // The kernel sends a terminal's Ctrl-C to the child, too.
+    if (sigwaitinfo(&all_signals, &info) > 0 && info.si_signo != SIGCHLD &&
+        info.si_code != SI_KERNEL)
+      kill(child, info.si_signo);
+    int status = 0;
+    for (pid_t ended = 0; (ended = waitpid(-1, &status, WNOHANG)) > 0;) {
+      if (ended == child) _exit(WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status));
+    }
+  }
+  pthread_sigmask(SIG_SETMASK, &old_mask, nullptr);
+#endif
 }
 
 // Ignores requests to reload the settings (SIGHUP), until a server handles them.
