@@ -280,10 +280,14 @@ class ArgumentParser {
     } else if (name == "--timeout") {
       options_.retry_timeout_ms =
           1000 * parse_flag_number(name, value, 0, 3600, "a number of seconds from 0 to 3600");
+    } else if (name == "--keep") {
+      options_.backups_to_keep =
+          value == "all"
+              ? 0
+              : parse_flag_number(name, value, 1, 1'000'000, "a number from 1 to 1000000, or all");
     } else {
       has_id_flag_ = has_id_flag_ || name == "--id";
-      (name == "--keep" ? options_.backups_to_keep : options_.node_id) =
-          parse_flag_number(name, value, 1, 1'000'000, "a number from 1 to 1000000");
+      options_.node_id = parse_flag_number(name, value, 1, 1'000'000, "a number from 1 to 1000000");
     }
   }
 
@@ -387,9 +391,13 @@ class ArgumentParser {
   // - TLS is enabled by --tls, a rediss:// URL or client.tls_only.
   // - If the address comes from the --config file, the certificate's host name is not checked.
   void resolve_connection_options() {
+    if (config_file_.empty() && environment_variable("SESHAT_ADDR").empty())
+      config_file_ = environment_variable(config::kConfigVariable);
     const bool has_config_file = !config_file_.empty();
-    const ConfigLoadResult config_result = load_config(
-        has_config_file ? Arguments{"--config", config_file_} : Arguments{}, environment_);
+    // The settings need not fit into the memory of this process, which runs no node.
+    Arguments arguments = {"--storage.memory_mb=" + std::to_string(kMaxMemoryMb)};
+    if (has_config_file) arguments.push_back("--config=" + config_file_);
+    const ConfigLoadResult config_result = load_config(arguments, environment_);
     if (options_.subcommand->takes_sql_backup_flags)
       resolve_archive_options(config_result.config.sql);
     if (has_config_file && !has_id_flag_ && config_result.setting_locations.contains("node.id"))

@@ -137,12 +137,15 @@ inline constexpr auto kValuelessFlags = std::to_array<ValuelessFlag>({
 
 inline constexpr std::string_view kConfigFlag = "--config";
 
+// The environment variable that names the file if there is no --config.
+inline constexpr const char* kConfigVariable = "SESHAT_CONFIG";
+
 // ---- Texts that --help and the manual page share
 inline constexpr std::string_view kProgramSummary =
     "a distributed, Redis-compatible key-value store";
 inline constexpr std::string_view kUsage = "[--config FILE] [--FLAG VALUE]...";
 inline constexpr std::string_view kConfigFlagHelp =
-    "a TOML file; seshat.toml.example lists all settings";
+    "a TOML file like seshat.toml.example; default: $SESHAT_CONFIG";
 inline constexpr std::string_view kSettingFlagSyntax = "--SECTION.KEY VALUE";
 inline constexpr std::string_view kSettingFlagHelp =
     "any setting below, for example --raft.lease_ms 200";
@@ -305,6 +308,8 @@ class SettingsReader {
       result_.problems.clear();
       return std::move(result_);
     }
+    if (config_file_path_.empty() && environment.contains(kConfigVariable))
+      config_file_path_ = environment.at(kConfigVariable);
     if (!config_file_path_.empty()) read_file();
     read_environment(environment);
     for (const SettingFlag& setting_flag : setting_flags_) {
@@ -694,7 +699,7 @@ class SettingsReader {
   }
 
   ConfigLoadResult result_;
-  std::string config_file_path_;  // value of --config; empty: no file
+  std::string config_file_path_;  // from --config or SESHAT_CONFIG; empty: no file
   std::vector<SettingFlag> setting_flags_;
   // The paths of the settings that the user has set explicitly.
   ExplicitSettingPaths explicit_setting_paths_;

@@ -369,6 +369,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
      "SESHAT_ADDR from the environment, or 127.0.0.1:6379"},
     {"--config", "FILE",
      "read address and password from a node's configuration;\n"
+     "default: SESHAT_CONFIG from the environment;\n"
      "the password can also be in SESHAT_CLIENT_REQUIREPASS"},
     {"--user", "NAME",
      "log in as this user, not as default; the password must be in\n"
@@ -391,7 +392,7 @@ inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
     {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes_flag},
     {"--every", "TIME", "make a backup each TIME, such as 30m, 1h or 1d; FILE is a directory",
      &Subcommand::is_backup},
-    {"--keep", "NUMBER", "with --every: delete older backups; default: keep all",
+    {"--keep", "NUMBER", "with --every: delete older backups; default: --keep all",
      &Subcommand::is_backup},
     {"--once", "", "with --every: make a backup if one is due, and end; for timers",
      &Subcommand::is_backup},

@@ -86,6 +86,7 @@ class CredentialsLoader {
     load_cluster_secrets();
     check_peer_port_protection();
     check_data_dir();
+    check_for_data_in_subfolder();
     const std::string& acl_file = config_.client.acl_file;
     if (acl_file.empty() || !check_acl_file) return;
     if (const Result<void> check_result = check_acl_file(acl_file); !check_result) {
@@ -125,6 +126,20 @@ class CredentialsLoader {
     if (error != std::errc::not_a_directory) return;
     add_path_problem("node.data_dir", config_.node.data_dir,
                      "is not a directory, or is inside a file");
+  }
+
+  // Refuses to start empty beside existing data, and warns of two databases. With any flag, the
+  // container image of 1.1 used the default directory, which is a subfolder of its volume.
+  void check_for_data_in_subfolder() {
+    const std::filesystem::path subfolder =
+        std::filesystem::path(config_.node.data_dir + "/" + Config::Node().data_dir)
+            .lexically_normal();
+    std::error_code ignored;
+    if (!std::filesystem::exists(subfolder / "rocksdb/CURRENT", ignored)) return;
+    (may_have_existing_database() ? config_result_.warnings : config_result_.problems)
+        .push_back(make_diagnostic("node.data_dir", config::format_value(config_.node.data_dir),
+                                   "has a subfolder with other data: use --data-dir " +
+                                       subfolder.string() + ", or move that folder away"));
   }
 
   void load_client_tls() {
