@@ -24,9 +24,7 @@ class InputFile {
   [[nodiscard]] static Result<InputFile> open(const std::string& location) {
     InputFile input(location == "-" ? "the standard input" : location);
     if (is_url(location)) {
-      auto rclone = Rclone::start({"cat", location});
-      if (!rclone) return Error{location + ": " + rclone.error().text};
-      input.rclone_ = *std::move(rclone);
+      input.download_.emplace(location);
     } else {
       input.file_ = FileHandle(location == "-" ? ::dup(STDIN_FILENO)
                                                : ::open(location.c_str(), O_RDONLY | O_CLOEXEC));
@@ -40,7 +38,7 @@ class InputFile {
     std::string prefix(16, '\0');
     const Result<std::size_t> prefix_bytes = input.read(prefix.data(), prefix.size());
     if (!prefix_bytes) return Error{location + ": " + prefix_bytes.error().text};
-    if (*prefix_bytes == 0 && input.rclone_)
+    if (*prefix_bytes == 0 && input.download_)
       return Error{location + ": " += Rclone::kNotFoundMessage};
     input.first_bytes_ = prefix.substr(0, *prefix_bytes);
     input.bytes_read_ = 0;
@@ -52,9 +50,9 @@ class InputFile {
     const std::size_t bytes_from_cache =
         bytes_read_ < first_bytes_.size() ? first_bytes_.copy(buffer, size, bytes_read_) : 0;
     Result<std::size_t> bytes_from_input =
-        rclone_ ? rclone_->read(buffer + bytes_from_cache, size - bytes_from_cache)
-                : read_up_to(file_.fd(), buffer + bytes_from_cache, size - bytes_from_cache,
-                             display_name_);
+        download_ ? download_->read(buffer + bytes_from_cache, size - bytes_from_cache)
+                  : read_up_to(file_.fd(), buffer + bytes_from_cache, size - bytes_from_cache,
+                               display_name_);
     if (!bytes_from_input) return bytes_from_input;
     bytes_read_ += bytes_from_cache + *bytes_from_input;
     return bytes_from_cache + *bytes_from_input;
@@ -95,21 +93,22 @@ class InputFile {
       if (*chunk_bytes < buffer.size()) break;
     }
     file_ = *std::move(temporary_file);
-    rclone_.reset();
+    download_.reset();
     size_bytes_ = bytes_read_;
     return {};
   }
 
   std::string display_name_;
   FileHandle file_;
-  std::unique_ptr<Rclone> rclone_;
+  std::optional<Download> download_;
   std::string first_bytes_;
   std::uint64_t size_bytes_ = 0;
   std::uint64_t bytes_read_ = 0;
 };
 
-// The destination of a backup: a file, a URL or stdout. Files and URLs have a temporary name until
-// commit(). This keeps an interrupted backup from looking like a complete one.
+// The destination of a backup: a file, a URL or stdout. An interrupted backup must not look like a
+// complete one, so it has a temporary name until commit(). A bucket needs no such name, and
+// renaming would need the right to delete.
 class OutputFile {
  public:
   // Opens `location` for writing. A local file is written to `temporary_path` until commit().
@@ -118,7 +117,10 @@ class OutputFile {
     OutputFile output;
     output.location_ = location;
     if (is_url(location)) {
-      auto rclone = Rclone::start({"rcat", location + std::string(kPartialUploadSuffix)});
+      const Result<bool> is_atomic = Rclone::has_atomic_uploads(location);
+      if (!is_atomic) return Error{location + ": " + is_atomic.error().text};
+      output.upload_url_ = location + std::string(*is_atomic ? "" : kPartialUploadSuffix);
+      auto rclone = Rclone::start({"rcat", output.upload_url_});
       if (!rclone) return Error{location + ": " + rclone.error().text};
       output.rclone_ = *std::move(rclone);
     } else if (location != "-") {
@@ -139,10 +141,9 @@ class OutputFile {
   // Finishes writing the backup, and gives the file its final name.
   [[nodiscard]] Result<void> commit() {
     if (!rclone_) return file_ ? file_->commit() : Result<void>();
-    if (Result<void> upload_result = rclone_->finish(); !upload_result)
+    if (Result<void> upload_result = rclone_->finish(); !upload_result || upload_url_ == location_)
       return prefix_error_with_location(upload_result);
-    const auto rename_result = Rclone::run(
-        {"moveto", "--ignore-times", location_ + std::string(kPartialUploadSuffix), location_});
+    const auto rename_result = Rclone::run({"moveto", "--ignore-times", upload_url_, location_});
     return rename_result ? Result<void>() : prefix_error_with_location(rename_result.error());
   }
 
@@ -171,6 +172,7 @@ class OutputFile {
   }
 
   std::string location_;
+  std::string upload_url_;
   std::optional<AtomicFile> file_;
   std::unique_ptr<Rclone> rclone_;
 };

@@ -8,9 +8,12 @@
 #ifndef SESHAT_BACKUP_RCLONE_HPP
 #define SESHAT_BACKUP_RCLONE_HPP
 
-#include <spawn.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
+
+#ifdef __linux__
+#include <sys/prctl.h>
+#endif
 
 #include <array>
 #include <csignal>
@@ -20,8 +23,6 @@
 
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/base/text.hpp"
-
-extern "C" char** environ;  // NOLINT(readability-redundant-declaration): not on macOS
 
 namespace seshat::backup {
 
@@ -50,10 +51,13 @@ class Rclone {
 
   // Starts rclone. `args` has its subcommand, flags and URLs.
   [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> args) {
-    // Raise rclone's S3 chunk size. S3 allows 10,000 chunks per upload, so the default size would
-    // limit a backup to 48 GB.
-    constexpr const char* kLaunchScript =
-        R"(umask 077; RCLONE_S3_CHUNK_SIZE=${RCLONE_S3_CHUNK_SIZE:-32M} exec rclone -q "$@")";
+    // S3 allows 10,000 chunks per upload, so the default size would limit a backup to 48 GB. The
+    // other variables avoid requests that need more rights: to create the bucket, or to set ACLs.
+    constexpr const char* kLaunchScript = R"(umask 077; set -a
+      : ${RCLONE_S3_CHUNK_SIZE:=32M} ${RCLONE_S3_NO_CHECK_BUCKET:=true}
+      : ${RCLONE_GCS_NO_CHECK_BUCKET:=true} ${RCLONE_GCS_BUCKET_POLICY_ONLY:=true}
+      : ${RCLONE_AZUREBLOB_NO_CHECK_CONTAINER:=true}
+      exec rclone -q "$@")";
     for (std::string& arg : args) {
       Result<std::string> converted_arg = is_url(arg) ? url_to_rclone_path(arg) : arg;
       if (!converted_arg) return converted_arg.error();
@@ -70,17 +74,26 @@ class Rclone {
     auto rclone = std::make_unique<Rclone>(FileHandle(socket_fds[0]), *std::move(stderr_file));
     const FileHandle child_socket(socket_fds[1]);
     ::fcntl(socket_fds[0], F_SETFD, FD_CLOEXEC);
-    posix_spawn_file_actions_t file_actions{};
-    ::posix_spawn_file_actions_init(&file_actions);
-    for (const int fd : {0, 1, 2})
-      ::posix_spawn_file_actions_adddup2(&file_actions,
-                                         fd == 2 ? rclone->stderr_file_.fd() : socket_fds[1], fd);
-    const int spawn_errno =
-        ::posix_spawn(&rclone->pid_, "/bin/sh", &file_actions, nullptr, argv.data(), environ);
-    ::posix_spawn_file_actions_destroy(&file_actions);
-    if (spawn_errno != 0)
-      return Error{"rclone can't be started: " + std::generic_category().message(spawn_errno)};
+    const pid_t parent = ::getpid();
+    const pid_t child = ::fork();
+    if (child < 0) return detail::file_error("rclone", "can't be started");
+    if (child == 0) rclone->exec_in_child(parent, child_socket.fd(), argv.data());
+    rclone->pid_ = child;
     return rclone;
+  }
+
+  // Returns whether an upload to `url` appears only after finish(), as it does in a bucket.
+  [[nodiscard]] static Result<bool> has_atomic_uploads([[maybe_unused]] const std::string& url) {
+#ifdef __linux__
+    if (!url.starts_with("rclone://")) return true;
+    const Result<std::string> features =
+        run({"backend", "features",
+             url.substr(0, std::max<std::size_t>(url.rfind('/'), url.find('/', 9)))});
+    if (!features) return features.error();
+    return features->find(R"("BucketBased": true)") != std::string::npos;
+#else
+    return false;
+#endif
   }
 
   // Runs rclone until it exits, and returns its output.
@@ -92,8 +105,8 @@ class Rclone {
     for (std::array<char, 4096> buffer{};;) {
       const Result<std::size_t> bytes_read = (*rclone)->read(buffer.data(), buffer.size());
       if (!bytes_read) return bytes_read.error();
+      if (*bytes_read == 0) return output;
       output.append(buffer.data(), *bytes_read);
-      if (*bytes_read < buffer.size()) return output;
     }
   }
 
@@ -107,12 +120,11 @@ class Rclone {
     ::waitpid(pid_, nullptr, 0);
   }
 
-  // Reads `size` bytes of rclone's output, or fewer if the output ends. Returns how many were read,
-  // or an error if rclone has failed.
+  // Reads up to `size` bytes of rclone's output, and returns their number. After the last byte, it
+  // returns 0, or an error if rclone has failed.
   [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
     Result<std::size_t> bytes_read = read_up_to(socket_.fd(), buffer, size, "the output of rclone");
-    const Result<void> finish_result =
-        bytes_read && *bytes_read == size ? Result<void>() : finish();
+    const Result<void> finish_result = bytes_read && *bytes_read != 0 ? Result<void>() : finish();
     return finish_result ? bytes_read : finish_result.error();
   }
 
@@ -143,6 +155,20 @@ class Rclone {
   }
 
  private:
+  [[noreturn]] void exec_in_child([[maybe_unused]] pid_t parent, int socket_fd,
+                                  char* const* argv) const {
+#ifdef __linux__
+    // If the parent is killed, rclone must not see the end of its input, because it would store
+    // half a backup. So it keeps the parent's side of the socket open, and dies with the parent.
+    if (::fcntl(socket_.fd(), F_SETFD, 0) != 0 || ::prctl(PR_SET_PDEATHSIG, SIGKILL) != 0 ||
+        ::getppid() != parent)
+      ::_exit(126);
+#endif
+    for (const int fd : {0, 1, 2}) ::dup2(fd == 2 ? stderr_file_.fd() : socket_fd, fd);
+    ::execv("/bin/sh", argv);
+    ::_exit(127);
+  }
+
   [[nodiscard]] std::string last_error_message() const {
     const off_t stderr_bytes = ::lseek(stderr_file_.fd(), 0, SEEK_END);
     const off_t tail_bytes = std::clamp<off_t>(stderr_bytes, 0, 1000);
@@ -161,6 +187,41 @@ class Rclone {
   FileHandle stderr_file_;
   pid_t pid_ = 0;  // 0: the process has exited
   Result<void> exit_result_;
+};
+
+// Reads the file at a URL. A broken download resumes, as long as each attempt gets some bytes.
+class Download {
+ public:
+  explicit Download(std::string url) : url_(std::move(url)) {}
+
+  // Reads the next `size` bytes, or fewer at the end. Returns how many were read.
+  [[nodiscard]] Result<std::size_t> read(char* buffer, std::size_t size) {
+    std::size_t filled = 0;
+    while (filled < size) {
+      if (!rclone_) {
+        auto started = Rclone::start({"cat", "--offset=" + std::to_string(offset_), url_});
+        if (!started) return started.error();
+        rclone_ = *std::move(started);
+        attempt_offset_ = offset_;
+      }
+      const Result<std::size_t> count = rclone_->read(buffer + filled, size - filled);
+      if (!count) {
+        if (offset_ == attempt_offset_) return count.error();
+        rclone_.reset();
+        continue;
+      }
+      if (*count == 0) break;
+      filled += *count;
+      offset_ += *count;
+    }
+    return filled;
+  }
+
+ private:
+  std::string url_;
+  std::unique_ptr<Rclone> rclone_;
+  std::uint64_t offset_ = 0;
+  std::uint64_t attempt_offset_ = 0;  // where `rclone_` began
 };
 
 }  // namespace seshat::backup

@@ -54,6 +54,7 @@ struct BackupSummary {
   std::uint64_t user_count = 0;
   // Unix time up to which the restore replayed PostgreSQL's archived WAL; 0: no replay.
   std::uint64_t sql_restored_until_us = 0;
+  bool has_output_failed = false;  // so another node would not help
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -230,8 +231,8 @@ inline Result<void> copy_records_with_progress(NodeBackupReader& reader, backup:
 
 // Writes one backup to `location` (a path, a URL, or "-" for stdout), and fills in `summary`.
 // Scheduled backups all use the same temporary file name, so unfinished files don't pile up.
-inline CommandOutcome make_backup(const Options& options, const std::string& location,
-                                  std::ostream& err, BackupSummary& summary) {
+inline CommandOutcome try_backup(const Options& options, const std::string& location,
+                                 std::ostream& err, BackupSummary& summary) {
   summary = {location, {}};
   if (location == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
@@ -239,10 +240,13 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
       location, options.backup_interval_secs == 0
                     ? ""
                     : backup::join_path(options.positional_argument, "next.partial"));
+  summary.has_output_failed = !file;
   if (!file) return make_refusal_outcome(file.error().text);
   const auto write_to_file = [&](std::string_view bytes) {
     summary.size_bytes += bytes.size();
-    return file->write(bytes);
+    Result<void> written = file->write(bytes);
+    summary.has_output_failed = !written;
+    return written;
   };
   std::unique_ptr<Client> connection;
   CommandOutcome begin_outcome =
@@ -278,7 +282,10 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
       is_rdb ? copy_records_with_progress(reader, rdb_writer.emplace(summary.info, write_to_file),
                                           err, summary)
              : copy_records_with_progress(reader, writer, err, summary);
-  if (result) result = file->commit();
+  if (result) {
+    result = file->commit();
+    summary.has_output_failed = !result;
+  }
   if (!result) return make_refusal_outcome(result.error().text);
   if (!includes_users && !is_rdb)
     err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
@@ -286,6 +293,22 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
   if (includes_everything && !send_backup_subcommand(options, *client, "DONE"))
     err << "seshat: the backup is complete, but the cluster could not record its time\n";
   return {kDone};
+}
+
+// Calls try_backup(), and repeats an upload that has stored nothing. rclone repeats most requests
+// itself, but not all of those to Google Cloud Storage.
+inline CommandOutcome make_backup(const Options& options, const std::string& location,
+                                  std::ostream& err, BackupSummary& summary) {
+  constexpr int kMaxUploads = 3;
+  for (int attempt = 1;; ++attempt) {
+    CommandOutcome outcome = try_backup(options, location, err, summary);
+    if (!summary.has_output_failed || !backup::is_url(location) || attempt == kMaxUploads)
+      return outcome;
+    const auto stored = backup::list_folder(location.substr(0, location.rfind('/')));
+    if (!stored || std::ranges::count(*stored, location.substr(location.rfind('/') + 1)) != 0)
+      return outcome;
+    err << "seshat: the upload has failed; trying again\n";
+  }
 }
 
 // Prints the summary of a backup or restore. After a failure, prints the error instead. Returns the

@@ -205,7 +205,9 @@ class BackupScheduler {
     for (std::size_t i = 0;
          i < node_addresses_.size() && exit_code != kDone && exit_code != kBadUsage; ++i) {
       options_.address = node_addresses_[i];
-      exit_code = back_up_if_due();
+      BackupSummary summary;
+      exit_code = back_up_if_due(summary);
+      if (summary.has_output_failed) break;
       if (exit_code == kDone) std::swap(node_addresses_[0], node_addresses_[i]);
     }
     if (exit_code != kDone || options_.backups_to_keep == 0) return exit_code;
@@ -235,7 +237,7 @@ class BackupScheduler {
                : outcome;
   }
 
-  [[nodiscard]] int back_up_if_due() {
+  [[nodiscard]] int back_up_if_due(BackupSummary& summary) {
     if (const detail::CommandOutcome discovery_outcome = discover_cluster();
         discovery_outcome.exit_code != kDone)
       return detail::report_failure(options_, discovery_outcome, out_, err_);
@@ -250,7 +252,6 @@ class BackupScheduler {
              << backup::join_path(folder_, cluster_backup_names_.back()) << "\n";
       return kDone;
     }
-    BackupSummary summary;
     const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
     const detail::CommandOutcome outcome =
         detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
@@ -287,7 +288,9 @@ class BackupScheduler {
           is_backup_of_this_cluster(backup_name) && backup_name < abandoned_upload_cutoff_name;
       if (!is_beyond_retention && !is_abandoned_upload) continue;
       if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
-        return removed;
+        return Error{
+            removed.error().text +
+            ". The newest backup is complete. Without the right to delete, use --keep all"};
       if (!options_.prints_json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
