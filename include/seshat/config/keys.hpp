@@ -408,6 +408,9 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Sql::max_replica_delay_ms>(
         "sql.max_replica_delay_ms", 0, 86'400'000, "ms",
         "how long a query may delay this node's replica"),
+    define_integer<&Config::Sql::max_process_memory_mb>(
+        "sql.max_process_memory_mb", 0, kMaxMemoryMb, "MB",
+        "for one process; 0: from the container's limit"),
     define_optional_text<&Config::Sql::archive_dir>("sql.archive_dir",
                                                     "keeps the WAL for seshat restore --until"),
     define_optional_text<&Config::Sql::postgres_dir>(

@@ -76,6 +76,19 @@ struct MemoryBudget {
   return std::clamp<std::uint64_t>(memory_mb / 8 / (1 + (max_value_size_bytes >> 20)), 2, 16);
 }
 
+// Returns the limit for each process of PostgreSQL, or 0 for none. Kubernetes kills all processes
+// of a container that exceeds its memory, so one query must not get that far, even with three
+// processes. `configured_mb` is sql.max_process_memory_mb, and `container_bytes` the limit of the
+// control group.
+[[nodiscard]] constexpr std::uint64_t max_sql_process_memory_bytes(std::uint64_t memory_mb,
+                                                                   std::uint64_t configured_mb,
+                                                                   std::uint64_t container_bytes) {
+  const std::uint64_t container_mb = container_bytes >> 20;
+  if (configured_mb == 0 && container_mb > kMaxMemoryMb) return 0;
+  const std::uint64_t spare_mb = container_mb - std::min(container_mb, memory_mb);
+  return std::max<std::uint64_t>(configured_mb != 0 ? configured_mb : spare_mb / 4, 128) << 20;
+}
+
 // Returns the default of storage.memory_mb: half of the available memory. The other half is left to
 // other programs and to the file cache, from which RocksDB reads its tables.
 [[nodiscard]] inline std::uint64_t default_memory_mb() {

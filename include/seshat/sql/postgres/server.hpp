@@ -27,6 +27,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
+#include "seshat/config/memory_budget.hpp"
 #include "seshat/sql/postgres.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/data_directory_builder.hpp"
@@ -51,11 +52,17 @@ class Server final : public sql::Postgres {
          Logger logger)
       : config_(config.sql),
         min_free_disk_bytes_(config.limits.min_free_disk_mb << 20),
+        max_process_memory_bytes_(max_sql_process_memory_bytes(config.storage.memory_mb,
+                                                               config.sql.max_process_memory_mb,
+                                                               cgroup_memory_limit_bytes())),
         home_(home),
         group_(group),
         early_commit_counter_(early_commit_counter),
         end_idle_sessions_(std::move(end_idle_sessions)),
-        logger_(std::move(logger)) {}
+        logger_(std::move(logger)) {
+    // Otherwise autovacuum reserves maintenance_work_mem, and could fail for good.
+    if (max_process_memory_bytes_ != 0) config_.settings.insert(0, "autovacuum_work_mem = 64MB\n");
+  }
   // Stops PostgreSQL. Tries a clean shutdown first, so that the next start needs no crash recovery.
   ~Server() override {
     early_commit_counter_.set_server_process(nullptr);
@@ -214,8 +221,9 @@ class Server final : public sql::Postgres {
   [[nodiscard]] MinimumSettings replica_minimum_settings();
   void poll_startup();
 
-  const Config::Sql& config_;
+  Config::Sql config_;
   const std::uint64_t min_free_disk_bytes_;
+  const std::uint64_t max_process_memory_bytes_;
   // The directory <data_dir>/sql, which holds PostgreSQL's files.
   PostgresHome& home_;
   const sql::RaftGroup& group_;
@@ -353,7 +361,9 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
                  {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
                  {},
                  -1,
-                 [this](std::string_view line) { handle_log_line(line); }});
+                 [this](std::string_view line) { handle_log_line(line); },
+                 nullptr,
+                 max_process_memory_bytes_});
   early_commit_counter_.set_server_process(&*postgres_process_);
   state_ = LifecycleState::kStarting;
 }

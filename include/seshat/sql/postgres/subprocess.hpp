@@ -12,6 +12,7 @@
 #include <grp.h>
 #include <poll.h>
 #include <sys/ioctl.h>
+#include <sys/resource.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -58,6 +59,8 @@ class Subprocess {
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_output_line = {};
     Sandbox* sandbox = nullptr;  // confines the program; must outlive its start
+    rlim_t max_private_bytes =
+        0;  // memory for the program and for each of its children; 0: no limit
   };
 
   Subprocess(const PostgresHome& home, Options options)
@@ -113,6 +116,7 @@ class Subprocess {
     pid_t parent_pid;
     int max_open_files;
     Sandbox* sandbox;
+    rlimit private_bytes;
   };
 
   [[nodiscard]] std::string program_name() const {
@@ -219,6 +223,11 @@ class Subprocess {
     if (const char* library_path = std::getenv("LD_LIBRARY_PATH")) {
       environment_variables.push_back(std::string("LD_LIBRARY_PATH=") + library_path);
     }
+    // If many sessions together use up the memory, Linux should kill one of them, not the node.
+    if (options_.max_private_bytes != 0)
+      environment_variables.insert(
+          environment_variables.end(),
+          {"PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE=1000"});
     SpawnPlan plan{to_c_string_array(options_.arguments),
                    to_c_string_array(environment_variables),
                    {{{input.fd(), 0},
@@ -229,7 +238,8 @@ class Subprocess {
                    home_.owner_account(),
                    ::getpid(),
                    static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20)),
-                   options_.sandbox};
+                   options_.sandbox,
+                   {options_.max_private_bytes, options_.max_private_bytes}};
     sigset_t all_signals{};
     sigfillset(&all_signals);
     ::pthread_sigmask(SIG_BLOCK, &all_signals, nullptr);
@@ -256,6 +266,7 @@ class Subprocess {
   [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child; the node stops the child explicitly
+    if (plan.private_bytes.rlim_max != 0) ::setrlimit(RLIMIT_DATA, &plan.private_bytes);
     if (plan.sandbox != nullptr) plan.sandbox->enter();
     for (auto& [parent_fd, child_fd] : plan.fd_mappings)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
