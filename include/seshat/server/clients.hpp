@@ -462,14 +462,12 @@ inline void Clients::on_acl_users_changed() {
       control().on_key_event_setting_applied(*changed_users.key_event_letters);
     access_control_.users.apply_cluster_user_changes(std::move(changed_users), all_commands());
     refresh_permissions();
-    control().on_users_changed();
   }
   if (!is_awaiting_users) return;
   if (are_users_loaded) {
     access_control_.users.mark_cluster_users_loaded();
     for (const ClientPtr& client : connected_clients())
       client->connection.recheck_login_after_acl_load();
-    control().on_users_changed();
   }
   if (access_control_.should_wait_for_leader || acl_users_load_deadline_ms_ == 0) {
     acl_users_load_deadline_ms_ = now_ms() + kAclUsersLoadTimeoutMs;

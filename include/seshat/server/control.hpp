@@ -181,8 +181,6 @@ class ServerControl {
   }
   // Takes over the value of notify-keyspace-events that the cluster has stored.
   virtual void on_key_event_setting_applied(const std::string& /*letters*/) {}
-  // Takes over a change of `access.users`.
-  virtual void on_users_changed() {}
   // Reloads client.acl_file, for ACL LOAD. On failure, changes nothing and returns the error text.
   [[nodiscard]] virtual std::optional<std::string> reload_acl_file() {
     return "ERR This node has no client.acl_file. Other users need no file: the cluster stores "

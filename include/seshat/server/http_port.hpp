@@ -1,12 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/server/http_port.hpp - finds a port for the HTTP endpoint, and opens it.
 //
-// Threads: call open_http_port() before the event loop runs.
+// Threads: call it before the event loop runs.
 #ifndef SESHAT_SERVER_HTTP_PORT_HPP
 #define SESHAT_SERVER_HTTP_PORT_HPP
 
-#include <array>
-#include <map>
 #include <memory>
 #include <string>
 
@@ -15,7 +13,6 @@
 #include "seshat/config.hpp"
 #include "seshat/config/open_file_budget.hpp"
 #include "seshat/server/client_sockets.hpp"
-#include "seshat/server/users.hpp"
 
 namespace seshat {
 
@@ -29,25 +26,6 @@ namespace seshat {
       host_names.push_back(host_port->host);
   }
   return host_names;
-}
-
-// Returns a check with its own copy of the ACL users who have a password and may run INFO. It
-// leaves out the default user, for whom client.requirepass counts.
-[[nodiscard]] inline PasswordCheck copy_metrics_users(const Users& users, CommandTable commands) {
-  constexpr std::array<std::string_view, 1> kRequest = {"info"};
-  const Command& info = *find_command(commands, kRequest[0]);
-  auto allowed = std::make_shared<std::map<std::string, acl::User, std::less<>>>();
-  for (const std::string& name : users.names()) {
-    const Account* account = users.find(name);
-    if (name == acl::kDefaultUserName || !account->user.is_enabled) continue;
-    if (!account->permissions ||
-        account->permissions->check(info, kRequest).denial_reason == DenialReason::kNone)
-      (*allowed)[name].password_hashes = account->user.password_hashes;
-  }
-  return [allowed](std::string_view name, std::string_view password) {
-    const auto found = allowed->find(name);
-    return (found == allowed->end() ? acl::User() : found->second).accepts_password(password);
-  };
 }
 
 struct BoundHttpEndpoint {

@@ -23,6 +23,8 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <map>
+#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -42,6 +44,7 @@
 #include "seshat/server/control.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
+#include "seshat/server/users.hpp"
 #include "seshat/sql/metrics.hpp"
 
 namespace seshat {
@@ -77,6 +80,25 @@ namespace seshat {
   metrics.bytes_read = stats.bytes_read;
   metrics.bytes_written = stats.bytes_written;
   return metrics;
+}
+
+// Returns a check with its own copy of the ACL users who have a password and may run INFO. It
+// leaves out the default user, for whom client.requirepass counts.
+[[nodiscard]] inline PasswordCheck copy_metrics_users(const Users& users, CommandTable commands) {
+  constexpr std::array<std::string_view, 1> kRequest = {"info"};
+  const Command& info = *find_command(commands, kRequest[0]);
+  auto allowed = std::make_shared<std::map<std::string, acl::User, std::less<>>>();
+  for (const std::string& name : users.names()) {
+    const Account* account = users.find(name);
+    if (name == acl::kDefaultUserName || !account->user.is_enabled) continue;
+    if (!account->permissions ||
+        account->permissions->check(info, kRequest).denial_reason == DenialReason::kNone)
+      (*allowed)[name].password_hashes = account->user.password_hashes;
+  }
+  return [allowed](std::string_view name, std::string_view password) {
+    const auto found = allowed->find(name);
+    return (found == allowed->end() ? acl::User() : found->second).accepts_password(password);
+  };
 }
 
 // Supplies the node's HTTP endpoint with metrics, and with events as they happen.
@@ -120,6 +142,16 @@ class MetricsAndEventPublisher final : private EventSink {
     const Topology topology = dependencies_.node.status_view().topology();
     update_member_http_addrs(topology);
     write_overview_events(topology, 0);
+  }
+  // Tells the endpoint that the event loop runs, and copies changed users to it. With 10,000 users,
+  // it copies them only once a second.
+  void on_iteration_end(const Users& users, std::uint64_t now_ms) {
+    dependencies_.endpoint.record_loop_activity(now_ms);
+    if (users.change_count() == copied_users_change_count_ || now_ms < next_users_copy_at_ms_)
+      return;
+    dependencies_.endpoint.set_metrics_users(copy_metrics_users(users, all_commands()));
+    copied_users_change_count_ = users.change_count();
+    next_users_copy_at_ms_ = now_ms + users.names().size() / 10;
   }
   void tick(std::uint64_t now_ms) {
     const std::uint64_t elapsed_ms = now_ms - last_overview_at_ms_;
@@ -341,7 +373,9 @@ class MetricsAndEventPublisher final : private EventSink {
   }
 
   const Dependencies dependencies_;
-  std::optional<EventWriter> event_writer_;     // set while an HTTP client reads the events
+  std::optional<EventWriter> event_writer_;  // set while an HTTP client reads the events
+  std::uint64_t copied_users_change_count_ = 0;
+  std::uint64_t next_users_copy_at_ms_ = 0;
   std::uint64_t last_overview_at_ms_ = 0;       // time of the last periodic update in tick()
   std::vector<std::string> member_http_addrs_;  // as last passed to the HTTP endpoint
   RequestTotals baseline_totals_;               // totals at the time of the last statistics event

@@ -181,7 +181,8 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void flush() override;
   void on_iteration_end(std::uint64_t duration_us) override {
     stats.longest_loop_iteration_us = std::max(stats.longest_loop_iteration_us, duration_us);
-    if (http_endpoint_) http_endpoint_->record_loop_activity(now_ms());
+    if (metrics_and_event_publisher_)
+      metrics_and_event_publisher_->on_iteration_end(access.users, now_ms());
     if (stats.latency_monitor.should_record(duration_us)) {
       stats.latency_monitor.add("event-loop", unix_time_us() / 1'000'000, duration_us);
     }
@@ -294,18 +295,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   bool adopt_key_event_setting() {
     return key_event_setting_.update(live_config_.client.notify_keyspace_events);
   }
-  void on_users_changed() override {
-    are_metrics_users_stale_ = true;
-    refresh_metrics_users();
-  }
-  // Copies changed users to the HTTP endpoint. With 10,000 users, it does so only once a second.
-  void refresh_metrics_users() {
-    if (!are_metrics_users_stale_ || !http_endpoint_ || now_ms() < next_metrics_users_at_ms_)
-      return;
-    http_endpoint_->set_metrics_users(copy_metrics_users(access.users, all_commands()));
-    are_metrics_users_stale_ = false;
-    next_metrics_users_at_ms_ = now_ms() + access.users.cluster_user_count() / 10;
-  }
   // Loads the users of client.acl_file. This blocks the event loop, but the file is short.
   [[nodiscard]] Result<void> load_acl_file_users() {
     if (startup_config_.client.acl_file.empty()) return {};
@@ -314,7 +303,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
     if (!users) return users.error();
     access.users.set_acl_file_users(*users, all_commands());
     clients_->refresh_permissions();
-    on_users_changed();
     return {};
   }
   void set_client_limit(std::size_t requested_limit);
@@ -355,8 +343,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   std::optional<SqlRedisBridge> sql_redis_bridge_;
   std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
   std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
-  bool are_metrics_users_stale_ = false;
-  std::uint64_t next_metrics_users_at_ms_ = 0;
   std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
   // Supplies http_endpoint_ with metrics and live events. Nullopt if the node does not serve HTTP.
   std::optional<MetricsAndEventPublisher> metrics_and_event_publisher_;
@@ -584,7 +570,6 @@ inline void RedisServer::tick() {
   node_->tick();
   refresh_cluster_state();
   broker_->announce_leaders_to_sentinel_clients();
-  refresh_metrics_users();
   if (sql_server_) tick_sql();
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();

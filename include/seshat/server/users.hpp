@@ -59,6 +59,7 @@ class Users {
 
   // Applies changes to the users of the cluster. `commands` is this node's full command table.
   void apply_cluster_user_changes(ChangedUsers changes, CommandTable commands) {
+    ++change_count_;
     std::erase_if(cluster_accounts_, [&](const auto& entry) {
       return changes.deleted_names.contains(entry.first) ||
              (changes.lists_all_users && !changes.users.contains(entry.first));
@@ -70,6 +71,7 @@ class Users {
   }
   // Replaces the users of client.acl_file.
   void set_acl_file_users(const AclFileUsers& users, CommandTable commands) {
+    ++change_count_;
     std::erase_if(acl_file_accounts_,
                   [&](const auto& entry) { return !users.contains(entry.first); });
     for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
@@ -89,7 +91,10 @@ class Users {
                                  *Permissions::from_rules_text(kRestrictedAclRules, commands))};
   }
   // Undoes restrict_until_cluster_users_loaded().
-  void mark_cluster_users_loaded() { restricted_default_account_.reset(); }
+  void mark_cluster_users_loaded() {
+    ++change_count_;
+    restricted_default_account_.reset();
+  }
   // Returns whether access is restricted because this new node still waits for its cluster's users.
   [[nodiscard]] bool is_awaiting_cluster_users() const {
     return restricted_default_account_.has_value();
@@ -109,7 +114,8 @@ class Users {
   [[nodiscard]] bool is_from_acl_file(std::string_view name) const {
     return acl_file_accounts_.contains(name);
   }
-  [[nodiscard]] std::size_t cluster_user_count() const { return cluster_accounts_.size(); }
+  // Returns a number that grows whenever users are loaded or changed.
+  [[nodiscard]] std::uint64_t change_count() const { return change_count_; }
   // Returns the names of all users, sorted.
   [[nodiscard]] std::vector<std::string> names() const {
     std::vector<std::string> names;
@@ -154,6 +160,7 @@ class Users {
   // the cluster's accounts until those are loaded.
   std::optional<Account> restricted_default_account_;
   std::uint64_t last_account_id_ = 0;
+  std::uint64_t change_count_ = 0;
 };
 
 // ---- client.acl_file ----------------------------------------------------------------------------
