@@ -60,7 +60,9 @@ inline void fork_if_pid_1() {
   sigfillset(&all_signals);
   pthread_sigmask(SIG_BLOCK, &all_signals, &old_mask);
   (void)std::signal(SIGCHLD, SIG_DFL);
-  for (const pid_t child = fork(); child > 0;) {
+  const pid_t child = fork();
+  if (child <= 0) return (void)pthread_sigmask(SIG_SETMASK, &old_mask, nullptr);
+  for (;;) {
     siginfo_t info{};
     // The kernel sends a terminal's Ctrl-C to the child, too.
     if (sigwaitinfo(&all_signals, &info) > 0 && info.si_signo != SIGCHLD &&
@@ -71,7 +73,6 @@ inline void fork_if_pid_1() {
       if (ended == child) _exit(WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status));
     }
   }
-  pthread_sigmask(SIG_SETMASK, &old_mask, nullptr);
 #endif
 }
 
