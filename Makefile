@@ -44,6 +44,16 @@ FUZZ_SECONDS ?= 60
 ARGS     ?=
 VARIANT  ?= release
 WERROR   ?=
+
+# In the environment of scripts/environment.yml, nothing comes from the system.
+CONDA := $(if $(wildcard $(CONDA_PREFIX)/lib/pkgconfig/rocksdb.pc),$(CONDA_PREFIX))
+ifneq ($(CONDA),)
+export PKG_CONFIG_LIBDIR := $(CONDA)/lib/pkgconfig:$(CONDA)/share/pkgconfig
+LUA_SRC       ?= $(CONDA)/share/seshat-sources/lua-5.1.5
+NANOPB        ?= $(wildcard $(CONDA)/bin/nanopb_generator.py)
+NANOPB_CFLAGS ?=
+PYTHON        ?= python3
+endif
 LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
@@ -93,7 +103,7 @@ SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
                    $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(wildcard tests/hosts/*.cpp)
-FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
+FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.c src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
 
 # ---- Flags ---------------------------------------------------------------------------------------
@@ -123,7 +133,7 @@ endif
 REQUIRED  := rocksdb grpc++ libzstd
 NO_BUILD  := default help deps run cluster test bench check check-rest portable-test lint lint-format \
                lint-layers asan tsan coverage fuzz format uninstall clean export single-header sim-show lesson exercise \
-               slides learn-links release deb
+               slides learn-links release deb archive
 ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
@@ -207,7 +217,7 @@ install_libraries = { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); 
 
 .PHONY: default all deps run cluster
 default:
-	@[ -e $(DAEMON) ] || $(install_libraries)
+	@[ -e $(DAEMON) -a -z "$(CONDA)" ] || $(install_libraries)
 	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
 	@$(MAKE) all
 
@@ -428,7 +438,7 @@ $(B)/libseshat.a: $(LIBRARY_O)
 # Tests of database.hpp run against the library.
 $(B)/unit_tests $(B)/one/database_test $(B)/cluster_tests: $(LIBRARY_O)
 
-.PHONY: install install-program deb release uninstall export single-header clean help
+.PHONY: install install-program deb archive release uninstall export single-header clean help
 install: install-program $(B)/libseshat.a ## install program, library and headers; PREFIX=/usr/local DESTDIR=
 	@$(INSTALL) library $(B) '$(REQUIRES)' '$(NANOPB_CFLAGS) $(DEFINES) $(call system_lua,$(LUA_CFLAGS))' \
 	  '$(NANOPB_LIBS) $(call system_lua,-L$(dir $(LUA_LIBS)) -l:$(notdir $(LUA_LIBS)))'
@@ -443,6 +453,12 @@ deb: ## build a Debian package for this system in build/deb; VARIANT=release bui
 	@$(MAKE) install-program PREFIX=/usr DESTDIR=build/deb/root ZSH_DIR=share/zsh/vendor-completions \
 	  $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
+
+archive: ## build an archive that runs on any Linux in build/archive; VARIANT=release builds faster
+	@$(install_libraries)
+	@rm -rf build/archive
+	@$(MAKE) install-program PREFIX=/usr/local DESTDIR=build/archive/root $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
+	@CXX='$(CXX)' LUA_SRC='$(LUA_SRC)' $(PYTHON) -B scripts/package-archive build/archive/root/usr/local $(VERSION) build/archive
 
 # Build the packages, the source archive, the Helm chart and the single headers in build/dist; ARGS=--help.
 release:

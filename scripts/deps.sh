@@ -19,8 +19,11 @@ usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [-
 On Debian and Ubuntu, apt-get installs missing packages, with sudo unless run by root. On other systems, this
 prints what to install and exits with 1, until pkg-config and the compiler find everything that is not optional.
 If PKG_CONFIG_PATH points to your own RocksDB, this installs nothing, even on Debian.
+In the conda environment of scripts/environment.yml, it adds nanopb and Lua to that environment.
 END
 }
+
+use_conda="With conda, it builds on any Linux, and without root: see scripts/environment.yml."
 
 # package, or package=command if the command is enough, however it was installed
 build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-dev libzstd-dev libgrpc++-dev
@@ -95,6 +98,7 @@ install_debian_packages() {
   if [ "$(id -u)" != 0 ]; then
     if ! command -v sudo >/dev/null; then
       echo "not root, and there is no sudo. As root: apt-get install --no-install-recommends $*" >&2
+      echo "$use_conda" >&2
       return 1
     fi
     as_root=(sudo)
@@ -179,7 +183,7 @@ Package names (not tested):
             tests: redis hiredis llvm prometheus
             (build with `gmake CPPFLAGS=-I$(brew --prefix)/include LDFLAGS=-L$(brew --prefix)/lib`)
 The tests also need cmake, and pytest, pytest-xdist and psycopg2 for Python.
-Lua scripts (EVAL) also need the source of Lua 5.1.5: see "Systems" in README.md.
+Lua scripts (EVAL) also need the source of Lua 5.1.5: unpack it in this folder.
 END
 }
 
@@ -189,7 +193,22 @@ has_own_libraries() {
   prefix=$("${PKG_CONFIG:-pkg-config}" --variable=prefix rocksdb 2>/dev/null) && [ "$prefix" != /usr ]
 }
 
+if [ -n "${CONDA_PREFIX:-}" ] && [ -e "$CONDA_PREFIX/lib/pkgconfig/rocksdb.pc" ]; then
+  export PKG_CONFIG_LIBDIR=$CONDA_PREFIX/lib/pkgconfig PYTHON=${PYTHON:-python3}
+  [ $dry_run = yes ] || "$(dirname "$0")/conda-sources"
+fi
+
+# These releases lack RocksDB 7.
+is_too_old() (
+  . /etc/os-release
+  [[ ${UBUNTU_CODENAME:-${VERSION_CODENAME:-}} =~ ^(bionic|focal|jammy|buster|bullseye)$ ]]
+)
+
 if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null && ! has_own_libraries; then
+  if is_too_old; then
+    echo "The libraries of this system are too old: Seshat needs Debian 12 or Ubuntu 24.04. $use_conda" >&2
+    exit 1
+  fi
   mapfile -t missing < <(missing_debian_packages)
   if [ ${#missing[@]} = 0 ]; then exit 0; fi
   echo "missing: ${missing[*]}"
@@ -202,5 +221,6 @@ else
   echo "Please install:"
   sed 's/^/  /' <<<"$absent"
   names_elsewhere
+  [ -n "${CONDA_PREFIX:-}" ] || echo "$use_conda"
   exit 1
 fi

@@ -38,6 +38,13 @@
 // up, so that the node stays within storage.memory_mb.
 extern "C" {
 const char* malloc_conf = "narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0,thp:never";
+
+#ifdef __GLIBC__
+// conda-forge's jemalloc lacks this function. Its free() would crash on the memory of glibc's.
+void* aligned_alloc(std::size_t alignment, std::size_t size) noexcept {
+  return ::memalign(alignment, size);
+}
+#endif
 }
 
 extern char** environ;  // NOLINT(readability-redundant-declaration): glibc alone declares it

@@ -93,8 +93,12 @@ def test_data(folder, first, other, cleanup):
         for earlier in range(life):
             values = [value[1] for value in node.ask("MGET", *keys_of(earlier))[1]]
             assert values == [key.encode() * 20 for key in keys_of(earlier)], f"{command} reads other values"
+            assert node.ask("GET", f"blob{earlier}")[1] == b"%d" % earlier * 50_000
+        node.shows("raft", f"raft_cluster_version:{nodes.newest_cluster_version()}")
+        assert node.ask("SET", f"blob{life}", str(life) * 50_000) == OK
         assert node.ask("MSET", *(word for key in keys_of(life) for word in (key, key * 20))) == OK
         node.stop(how)
+    assert list(node.data.rglob("*.blob"))
 
 
 def join(node, command, leader):
