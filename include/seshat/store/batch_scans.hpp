@@ -126,11 +126,16 @@ class StoreBatchScanner final : private OrderedMap {
       empty_range_cache_bytes_ = 0;
     }
     std::string merged_begin(begin);
-    for (auto empty_range = empty_range_cache_.upper_bound(begin);
-         empty_range != empty_range_cache_.end() && empty_range->first <= end;
-         empty_range = empty_range_cache_.erase(empty_range))
-      merged_begin = std::min(merged_begin, empty_range->second);
-    empty_range_cache_.emplace(end, std::move(merged_begin));
+    auto range = empty_range_cache_.upper_bound(begin);
+    for (; range != empty_range_cache_.end() && range->first <= end;
+         range = empty_range_cache_.erase(range))
+      merged_begin = std::min(merged_begin, range->second);
+    // Ranges must not overlap, because an inner one would hide the beginning of the outer one.
+    if (range != empty_range_cache_.end() && range->second <= end) {
+      range->second = std::min(merged_begin, range->second);
+    } else {
+      empty_range_cache_.emplace(end, std::move(merged_begin));
+    }
   }
 
   const OrderedMap& disk_rows_;

@@ -675,7 +675,6 @@ TEST_CASE("rows that go back behind what is there are refused") {
 
 TEST_CASE("offers that are not for this node, or too large, don't reach the owner") {
   Transfers nodes;
-  const auto stream = raw_stream(nodes.to);
   SnapshotOffer offer = offer_of(2, 1, 42);
   SECTION("another node's") { offer.message.message.to = {3}; }
   SECTION("two groups'") { offer.metadata.group = {2}; }
@@ -686,7 +685,9 @@ TEST_CASE("offers that are not for this node, or too large, don't reach the owne
       offer.metadata.membership.members[{id}].client_addr = std::string(290, 'a');
     }
   }
-  stream->send(bytes_of(offer));
+  const auto bytes = bytes_of(offer);  // first, because a silent stream is closed
+  const auto stream = raw_stream(nodes.to);
+  stream->send(bytes);
   CHECK(last_reply(*stream).status == Status::kRefused);
   CHECK(nodes.told().offers.empty());
 }
