@@ -24,6 +24,7 @@ OPTIONS = {
     "against-redis": (bool, "apps: use Redis in place of Seshat, and print the commands that each application uses"),
     "work": (str, "slow: a regular expression for the names of the work"),
     "other": (str, "portable: the command that runs the other build"),
+    "archive": (str, "hosts: the archive to test, also in the image; default: that of `make archive VARIANT=release`"),
     "update": (bool, "budget: take the new counts as the budget"),
 }
 

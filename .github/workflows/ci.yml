@@ -61,8 +61,36 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
       - run: apt-get install -y --no-install-recommends debootstrap python3 && git config --global safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
       - run: make release
+      - run: test -e "build/dist/seshat-${GITHUB_REF_NAME#v}.tar.gz"  # the tag names this version
       - uses: actions/upload-artifact@v4
         with:
           name: packages
           path: build/dist
+
+  publish:
+    needs: packages
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    permissions: {contents: write, packages: write}
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: {name: packages, path: build/dist}
+      - name: The images, from the archive
+        run: |
+          prefix=build/stage/source/build/archive/root/usr/local
+          mkdir -p $prefix && tar -C $prefix --strip-components=1 -xf build/dist/seshat-*-linux-*.tar.gz
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          echo "$GH_TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
+          for sql in 0 1; do
+            docker build --file scripts/deploy/Dockerfile --build-context build=build/stage --build-arg SQL=$sql --tag "$image" .
+            docker run --rm "$image" --check-config
+            docker push "$image"
+            image+=-sql
+          done
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "docs/changelog.md lists the changes." build/dist/*

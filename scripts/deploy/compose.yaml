@@ -1,33 +1,32 @@
 # Three nodes on one machine, to try a cluster. Clients can use any of the ports 6379 to 6381.
-#   SESHAT_PASSWORD=secret docker compose --file scripts/deploy/compose.yaml up --build
+# The password is "secret", unless you set SESHAT_PASSWORD.
+#   docker compose --file scripts/deploy/compose.yaml up
 name: seshat
 
 x-node: &node
   image: seshat
-  build:
-    context: ../..
-    dockerfile: scripts/deploy/Dockerfile
+  pull_policy: never
+  # A node uses half of this.
+  mem_limit: ${SESHAT_MEMORY:-1g}
   restart: unless-stopped
   # With SQL, a node may need 55 s to stop.
   stop_grace_period: 60s
   environment:
-    SESHAT_NODE_CLIENT_ADDR: 0.0.0.0:6379
     SESHAT_NODE_INTERNAL_ADDR: 0.0.0.0:7379
-    SESHAT_NODE_DATA_DIR: /var/lib/seshat
     # For a Prometheus in the same network: the password also protects the metrics.
     SESHAT_ADMIN_HTTP_ADDR: 0.0.0.0:9090
     SESHAT_CLUSTER_INITIAL_MEMBERS: 1=seshat-1:7379,2=seshat-2:7379,3=seshat-3:7379
     # A node that has lost its volume replaces its former self.
     SESHAT_CLUSTER_AUTO_JOIN: "true"
-    # Followers forward commands, because MOVED would name addresses inside the containers' network.
-    SESHAT_CLIENT_ON_FOLLOWER: forward
-    SESHAT_CLIENT_REQUIREPASS: ${SESHAT_PASSWORD:?set it to the password for clients}
+    SESHAT_CLIENT_REQUIREPASS: ${SESHAT_PASSWORD:-secret}
     # Only containers of this file can reach the port for nodes.
     SESHAT_CLUSTER_SECRET: ${SESHAT_SECRET:-only-for-trials-on-one-machine}
 
 services:
   seshat-1:
     <<: *node
+    build: {context: ../.., dockerfile: scripts/deploy/Dockerfile}
+    pull_policy: build
     hostname: seshat-1
     command: ["--id", "1"]
     ports: ["127.0.0.1:6379:6379"]

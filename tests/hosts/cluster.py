@@ -5,6 +5,7 @@ import os
 import random
 import re
 import shutil
+import ssl
 import threading
 import time
 import urllib.request
@@ -19,10 +20,11 @@ PASSWORD = "for-clients"
 SETTINGS = ["--applications", "--client-addr=0.0.0.0:6379", "--internal-addr=0.0.0.0:7379", "--http-addr=0.0.0.0:9090",
             f"--client.requirepass={PASSWORD}", "--cluster.secret=only-for-this-test", "--limits.min_free_disk_mb=0"]  # fmt: skip
 FOUNDERS = "--cluster.initial_members=1=kv-1.test:7379,2=kv-2.test:7379,3=kv-3.test:7379"
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=ssl._create_unverified_context()))
 
 
 def probe(url, timeout_s=2):
-    with contextlib.suppress(OSError), urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=timeout_s):
+    with contextlib.suppress(OSError), OPENER.open(url, timeout=timeout_s):
         return True
     return False
 
@@ -85,10 +87,11 @@ def write_bulk(node, count, size_bytes=1000):
 class Writer(threading.Thread):
     """Writes one new key after the other. After an error, it connects to any of `addresses()`. Use it with `with`."""
 
-    def __init__(self, addresses, **connection):
+    def __init__(self, addresses, pause_s=0.01, **connection):
         super().__init__()
         self._addresses, self._stops, self._prefix = addresses, threading.Event(), os.urandom(4).hex()
         self._connection = {"password": PASSWORD, "socket_timeout": 30, "socket_connect_timeout": 0.5} | connection
+        self._pause_s = pause_s
         self.keys, self.errors, self._times = [], [], [time.monotonic()]
 
     def __enter__(self):
@@ -105,7 +108,7 @@ class Writer(threading.Thread):
 
     def run(self):
         client = None
-        while not self._stops.wait(0.01):
+        while not self._stops.wait(self._pause_s):
             key = f"{self._prefix}:{len(self.keys)}"
             try:
                 client = client or self.connect()

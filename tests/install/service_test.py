@@ -152,4 +152,4 @@ def test_compose_file_is_valid(prefix, folder):
         environment = service["environment"]
         assert environment["SESHAT_CLUSTER_INITIAL_MEMBERS"] == members and service["hostname"] == name
         assert service["command"] == ["--id", str(number)]
-        accepts(prefix, ["seshat", *service["command"]], environment, folder)
+        accepts(prefix, ["seshat", "--applications", "--client-addr=0.0.0.0:6379", *service["command"]], environment, folder)

@@ -27,8 +27,9 @@ def follow(text, folder, report):
         join_and_leave(reader, install_program(reader, network), secret)
         schedule_backups(reader, founders[0])
         remove_package(reader, founders[0])
-        reader.skip("docker build", "it needs Docker, and downloads images")
-        reader.skip("SESHAT_PASSWORD=secret docker", "it needs Docker, and downloads images")
+        reader.page.take("make archive")  # tests/hosts/archive_test.py runs it
+        for start in "docker build --file scripts/deploy/Dockerfile --tag", "docker run", "docker exec", "docker build --file scripts/deploy/Dockerfile --build":
+            reader.skip(start, "it needs Docker, and downloads images")
 
 
 def install_package(reader, network):

@@ -23,3 +23,7 @@ def from_conda(package, program):
         if not path.exists() and shutil.which("micromamba"):
             subprocess.run(["micromamba", "create", "-qy", "-p", folder, "-c", "conda-forge", package], check=True)
     return str(path) if path.exists() else None
+
+
+def need_from_conda(package, program):
+    return from_conda(package, program) or pytest.skip(f"for {program}, install micromamba")
