@@ -1,7 +1,6 @@
 """The image, and the Helm chart under a real control plane (kubernetes.py)."""
 
 import contextlib
-import os
 import re
 import shutil
 import subprocess
@@ -10,31 +9,16 @@ import pytest
 import redis
 import yaml
 from nodes import SESHAT
-from programs import from_conda
+from programs import need_from_conda
 from waiting import eventually
 
 from .cluster import Writer
 from .hosts import Host
-from .image import ROOT, Image
+from .image import ROOT
 from .kubernetes import CORE, Kubernetes, decoded, resolver_of
 
 CHART = ROOT / "scripts/deploy/chart"
 CONFIG = "--config /etc/seshat/seshat.toml"
-
-
-def find(package, program):
-    return from_conda(package, program) or pytest.skip(f"for {program}, install micromamba")
-
-
-@pytest.fixture(scope="module")
-def image():
-    return Image()
-
-
-@pytest.fixture(scope="module")
-def programs():
-    packages = {"etcd": "etcd", "kubernetes-server": "kube-apiserver", "kubernetes-client": "kubectl", "kubernetes-helm": "helm"}
-    return [os.path.dirname(find(*each)) for each in packages.items()]
 
 
 @pytest.fixture
@@ -68,9 +52,30 @@ def password_of(cluster):
     return decoded(cluster.api(f"{CORE}/secrets/seshat"))["password"]
 
 
+def render(values):
+    return subprocess.check_output([need_from_conda("kubernetes-helm", "helm"), "template", "seshat", CHART, "--namespace=db", "--set", values])
+
+
+def test_the_values_of_a_site_reach_all_pods_but_no_selector():
+    values = ("commonLabels.team=shop,podLabels.tier=data,podSecurityContext.runAsUser=null,serviceAccount.create=true,backup.to=s3://bucket/kv,"
+              "networkPolicy.enabled=true,monitoring.enabled=true,tls.clients.secret=tls,extraVolumes[0].name=wal,livenessProbe.periodSeconds=77")  # fmt: skip
+    objects = [each for each in yaml.safe_load_all(render(values)) if each]
+    assert all(each["metadata"]["labels"]["team"] == "shop" and "shop" not in str(each.get("spec", {}).get("selector")) for each in objects)
+    specs = {each["metadata"]["name"]: each["spec"].get("jobTemplate", each)["spec"] for each in objects if each["kind"].endswith(("Set", "Job"))}
+    assert len(specs) == 4
+    for name, spec in specs.items():
+        pod, is_hook = spec["template"]["spec"], name not in ("seshat", "seshat-backup")
+        assert spec["template"]["metadata"]["labels"]["tier"] == "data" and "runAsUser" not in pod["securityContext"]
+        assert (pod.get("serviceAccountName") == "seshat") == ({"name": "wal"} in pod.get("volumes", [])) == (not is_hook)
+    assert specs["seshat"]["template"]["spec"]["containers"][0]["livenessProbe"]["periodSeconds"] == 77
+    (scrape,) = next(each for each in objects if each["kind"] == "PodMonitor")["spec"]["podMetricsEndpoints"]
+    assert (scrape["scheme"], scrape["basicAuth"]["password"]["name"]) == ("https", "seshat-prometheus")
+
+
 def test_the_chart_renders_valid_settings_and_alerts(folder):
     values = r"replicas=5,shards=4,monitoring.enabled=true,backup.to=s3://bucket/kv,settings.raft\.max_log_size_bytes=900000000"
-    text = subprocess.check_output([find("kubernetes-helm", "helm"), "template", "seshat", CHART, "--namespace=db", "--set", values])
+    text = render(values)
+    assert render(values) == text
     objects = {each["kind"]: each for each in yaml.safe_load_all(text) if each and each["metadata"]["name"] == "seshat"}
     (folder / "seshat.toml").write_text(objects["ConfigMap"]["data"]["seshat.toml"])
     (folder / "alerts.yaml").write_text(yaml.safe_dump(objects["PrometheusRule"]["spec"]))
@@ -88,7 +93,7 @@ def test_the_image_serves_other_hosts_only_with_a_password(image, network, passw
     (host.folder / "data").mkdir()
     shutil.chown(host.folder / "data", 10001)
     variables, mounts = {"SESHAT_CLIENT_REQUIREPASS": password}, {"/var/lib/seshat": host.folder / "data"}
-    node = host.start(*image.command(image.config["Entrypoint"] + image.config["Cmd"], variables, mounts))
+    node = host.start(*image.command(image.config["Entrypoint"], variables, mounts))
     assert eventually(lambda: "ready for clients" in node.log.read_text())
     host.run(*image.command(image.config["Healthcheck"]["Test"][1:], variables, mounts)).check_returncode()
     assert ("without a password" in node.log.read_text()) == (not password)
@@ -137,6 +142,27 @@ def test_the_life_of_a_cluster(cluster, shards):
 
 
 @pytest.mark.long
+def test_the_page_replaces_the_secret_and_enlarges_the_volumes(cluster):
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.DOTALL)
+    cluster.api("apis/storage.k8s.io/v1/storageclasses", "POST", {"metadata": {"name": "disk"}, "provisioner": "none", "allowVolumeExpansion": True})
+    for number in range(3):
+        volume = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "disk", "hostPath": {"path": "/unused"}}
+        cluster.api("api/v1/persistentvolumes", "POST", {"metadata": {"name": f"disk-{number}"}, "spec": volume})
+    helm(cluster, "storage.className=disk")
+    await_nodes(cluster, 3)
+    old = cluster.pod("seshat-0").exec("echo $SESHAT_CLUSTER_SECRET")
+    with Writer(lambda: cluster.ready_addresses, password=password_of(cluster)) as writer:
+        for word, restarts in ("orphan", 0), ("cluster-secret", 3):
+            cluster.run(f"cd {ROOT}\n" + next(block for block in blocks if word in block) + "kubectl rollout status statefulset seshat", 400)
+            await_nodes(cluster, 3)
+            assert [pod.name for pod in cluster.pods.values()].count("seshat-2") == 1 + restarts
+    writer.check_keys()
+    assert writer.longest_pause_s() <= 2
+    assert old.strip() not in cluster.pod("seshat-0").exec("echo $SESHAT_CLUSTER_SECRET")
+    assert cluster.run("kubectl get pvc,statefulset -o jsonpath={..requests.storage}").split() == ["200Gi"] * 4
+
+
+@pytest.mark.long
 def test_a_node_that_left_while_it_was_down_and_a_lost_majority(cluster):
     helm(cluster, "replicas=4")
     await_nodes(cluster, 4)
@@ -167,11 +193,19 @@ def test_tls_sql_backups_and_a_restore(cluster):
     cluster.run("kubectl create secret generic rclone --from-literal RCLONE_CONFIG_DISK_TYPE=local")
     url, redis_cli = "rclone://disk//backups/kv", "redis-cli --tls --cacert /etc/seshat-clients/ca.crt"
     cluster.run("kubectl create secret generic superuser --from-literal=password=for-the-owner")
-    helm(cluster, f"replicas=4,sql.enabled=true,sql.superuserSecret=superuser,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
+    for kind in "PodMonitor", "PrometheusRule":
+        version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}}
+        spec = {"group": "monitoring.coreos.com", "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"}, "versions": [version]}
+        cluster.api("apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", {"metadata": {"name": f"{kind.lower()}s.{spec['group']}"}, "spec": spec})
+    cluster.run("kubectl wait crd --all --for condition=Established")
+    helm(cluster, f"replicas=4,monitoring.enabled=true,sql.enabled=true,sql.superuserSecret=superuser,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
     helm(cluster, "replicas=3")
     await_nodes(cluster, 3)
     cluster.pod("seshat-1").exec(f"export PGPASSWORD=for-the-shop; seshat sql user shop {CONFIG}; {redis_cli} SET key value\n"
                                  "psql -h seshat.db.svc -U shop -c 'CREATE TABLE t AS SELECT 42'")  # fmt: skip
+    scraped = cluster.pod("seshat-1").exec('curl -f --cacert /etc/seshat-clients/ca.crt -u "seshat-metrics:$METRICS_PASSWORD" https://seshat.db.svc:9090/metrics\n'
+                                           f'{redis_cli} --user seshat-metrics --pass "$METRICS_PASSWORD" FLUSHALL; seshat status')  # fmt: skip
+    assert "raft_is_leader" in scraped and "NOPERM" in scraped
     cluster.run("kubectl create job now --from cronjob/seshat-backup; kubectl wait job now --for condition=Complete --timeout 2m")
 
     cluster.run(f"helm upgrade seshat {CHART} --reuse-values --set maintenance=true")

@@ -11,7 +11,6 @@ import os
 import random
 import shutil
 import signal
-import ssl
 import subprocess
 import threading
 import time
@@ -22,12 +21,12 @@ from pathlib import Path
 from nodes import Process
 from waiting import eventually
 
-from .cluster import probe
+from .cluster import OPENER, probe
 from .hosts import ROUTER, Host
 
-NAMESPACE, TOKEN, SERVER = "db", "only-for-this-test", "https://127.0.0.1:6443"
+NAMESPACE, TOKEN, SERVER = "db", "only-for-this-test", f"https://{ROUTER}:6443"
 CORE = f"api/v1/namespaces/{NAMESPACE}"
-CONTROLLERS = "statefulset,job,cronjob,endpointslice,garbagecollector,pvc-protection,serviceaccount,disruption"
+CONTROLLERS = "statefulset,job,cronjob,endpointslice,garbagecollector,pvc-protection,serviceaccount,disruption,persistentvolume-binder,root-ca-cert-publisher"
 
 
 def resolver_of(namespace):
@@ -38,34 +37,32 @@ def decoded(secret):
     return {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
 
 
-class Kubernetes:
+class ControlPlane:
     """`programs`: the folders of etcd, kube-apiserver, kubectl and helm. DNS keeps the address of a pod for `stale_s`."""
 
-    def __init__(self, network, image, programs):
-        self.network, self.image, self.folder = network, image, network.folder
+    def __init__(self, network, programs):
+        self.network, self.folder = network, network.folder
         self.pods, self.ready_addresses, self.stale_s, self._seen_at = {}, [], 0, {}
         self.environment = {"PATH": ":".join([*programs, os.environ["PATH"]]), "KUBECONFIG": str(self.folder / "kubeconfig"), "HOME": str(self.folder)}
-        self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=ssl._create_unverified_context()))
         self._start_control_plane()
         self.ends = threading.Event()
         self._thread = threading.Thread(target=self._follow)
         self._thread.start()
         network.cleanup.callback(self._end)
 
-    def _start_control_plane(self):
-        def start(*command):
-            self.network.cleanup.enter_context(Process(command, self.folder / f"{command[0]}.log", env=self.environment, cwd=self.folder))
+    def start(self, *command):
+        self.network.cleanup.enter_context(Process(command, self.folder / f"{command[0]}.log", env=self.environment, cwd=self.folder))
 
+    def _start_control_plane(self):
         self.run(f"openssl genrsa -out key; echo {TOKEN},admin,1,system:masters > tokens; kubectl config set-credentials test --token {TOKEN}\n"
                  f"kubectl config set-cluster test --server {SERVER} --insecure-skip-tls-verify\n"
                  f"kubectl config set-context test --cluster test --user test --namespace {NAMESPACE}; kubectl config use-context test")  # fmt: skip
-        start("etcd", "--unsafe-no-fsync", "--log-level=error")
-        start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=.", "--token-auth-file=tokens", f"--advertise-address={ROUTER}",
-              "--service-account-key-file=key", "--service-account-signing-key-file=key", "--service-account-issuer=test",
-              "--service-cluster-ip-range=10.96.0.0/24")  # fmt: skip
+        self.start("etcd", "--unsafe-no-fsync", "--log-level=error")
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=.", "--token-auth-file=tokens", f"--advertise-address={ROUTER}",
+                   "--service-account-key-file=key", "--service-account-signing-key-file=key", "--service-account-issuer=test",
+                   "--service-cluster-ip-range=10.96.0.0/24", "--authorization-mode=RBAC", "--kubelet-preferred-address-types=InternalIP")  # fmt: skip
         self.run("until kubectl get --raw /readyz; do sleep 0.5; done")
-        start("kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0", f"--controllers={CONTROLLERS}")
-        self.api("api/v1/nodes", "POST", {"metadata": {"name": "machine"}})
+        self.start("kube-controller-manager", "--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0", "--root-ca-file=apiserver.crt", f"--controllers={CONTROLLERS}")
         self.api("api/v1/namespaces", "POST", {"metadata": {"name": NAMESPACE, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
         assert eventually(lambda: self.api(f"{CORE}/serviceaccounts/default"), 60, 0.2)
 
@@ -74,9 +71,9 @@ class Kubernetes:
         for thread in self._thread, *self.pods.values():
             thread.join()
 
-    def run(self, script):
+    def run(self, script, timeout_s=180):
         """Runs helm and kubectl in a shell, and returns their output."""
-        done = subprocess.run(["bash", "-ec", script], env=self.environment, cwd=self.folder, capture_output=True, text=True, timeout=180, check=False)
+        done = subprocess.run(["bash", "-ec", script], env=self.environment, cwd=self.folder, capture_output=True, text=True, timeout=timeout_s, check=False)
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
 
@@ -86,34 +83,19 @@ class Kubernetes:
         request = urllib.request.Request(f"{SERVER}/{path}", body and json.dumps(body).encode(), method=method,
                                          headers={"Authorization": f"Bearer {TOKEN}", "Content-Type": f"application/{kind}"})  # fmt: skip
         try:
-            with self._opener.open(request) as reply:
+            with OPENER.open(request) as reply:
                 return json.load(reply)
         except urllib.error.HTTPError as error:
             assert error.code in (404, 409), error.read()
             return None
 
-    def pod(self, name):
-        """Returns the newest pod with this name."""
-        return [pod for pod in list(self.pods.values()) if pod.name == name][-1]
-
     def _follow(self):
         while not self.ends.wait(0.3):
-            for found in self.api(f"{CORE}/pods")["items"]:
-                uid, name = found["metadata"]["uid"], found["metadata"]["name"]
-                # A pod that is deleted before it is bound vanishes at once, and must not start.
-                binding = {"metadata": {"name": name, "uid": uid}, "target": {"name": "machine"}}
-                if uid not in self.pods and self._has_volumes(found) and self.api(f"{CORE}/pods/{name}/binding", "POST", binding):
-                    self.pods[uid] = Pod(self, found)
-                if uid in self.pods and "deletionTimestamp" in found["metadata"]:
-                    self.pods[uid].is_deleted = True
+            self._run_pods()
             self._publish_names()
 
-    def claim(self, volume):
-        return self.api(f"{CORE}/persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
-
-    def _has_volumes(self, pod):
-        claims = [self.claim(volume) for volume in pod["spec"]["volumes"] if "persistentVolumeClaim" in volume]
-        return all(claim and "deletionTimestamp" not in claim["metadata"] for claim in claims)
+    def _run_pods(self):
+        """A kubelet does this."""
 
     def _publish_names(self):
         names, ready = {}, []
@@ -129,8 +111,38 @@ class Kubernetes:
             if names.get(name) != address and time.monotonic() < seen_at + self.stale_s:
                 names[name] = None
         self._seen_at |= {name: (address, time.monotonic()) for name, address in names.items() if address}
-        self.network.dns.names = {name: self._seen_at[name][0] for name in names}
+        self.network.dns.names = {name: self._seen_at[name][0] for name in names} | {"kubernetes.default.svc.cluster.local": "10.96.0.1"}
         self.ready_addresses = ready
+
+
+class Kubernetes(ControlPlane):
+    """Runs the pods on hosts."""
+
+    def __init__(self, network, image, programs):
+        self.image = image
+        super().__init__(network, programs)
+        self.api("api/v1/nodes", "POST", {"metadata": {"name": "machine"}})
+
+    def pod(self, name):
+        """Returns the newest pod with this name."""
+        return [pod for pod in list(self.pods.values()) if pod.name == name][-1]
+
+    def _run_pods(self):
+        for found in self.api(f"{CORE}/pods")["items"]:
+            uid, name = found["metadata"]["uid"], found["metadata"]["name"]
+            # A pod that is deleted before it is bound vanishes at once, and must not start.
+            binding = {"metadata": {"name": name, "uid": uid}, "target": {"name": "machine"}}
+            if uid not in self.pods and self._has_volumes(found) and self.api(f"{CORE}/pods/{name}/binding", "POST", binding):
+                self.pods[uid] = Pod(self, found)
+            if uid in self.pods and "deletionTimestamp" in found["metadata"]:
+                self.pods[uid].is_deleted = True
+
+    def claim(self, volume):
+        return self.api(f"{CORE}/persistentvolumeclaims/{volume['persistentVolumeClaim']['claimName']}")
+
+    def _has_volumes(self, pod):
+        claims = [self.claim(volume) for volume in pod["spec"]["volumes"] if "persistentVolumeClaim" in volume]
+        return all(claim and "deletionTimestamp" not in claim["metadata"] for claim in claims)
 
 
 class Pod(threading.Thread):
@@ -167,7 +179,7 @@ class Pod(threading.Thread):
         container, variables = self._container, {"HOSTNAME": self.name}
         for source in container.get("envFrom", []):
             variables |= self._secret(source["secretRef"]["name"])
-        for variable in container["env"]:  # the only field is a label that these pods lack
+        for variable in container["env"]:  # the pod's own fields stay empty
             secret = variable["valueFrom"].get("secretKeyRef")
             variables[variable["name"]] = self._secret(secret["name"])[secret["key"]] if secret else ""
         image, mounts = self._cluster.image, {each["mountPath"]: self.volumes[each["name"]] for each in container["volumeMounts"]}
@@ -189,11 +201,10 @@ class Pod(threading.Thread):
         return not eventually(lambda: self.is_deleted or self._cluster.ends.is_set() or or_until(), seconds, 0.05)
 
     def _passes(self, settings):
-
         if "exec" in settings:
             return self.host.run(*self._command(settings["exec"]["command"])).returncode == 0
         port = next(each["containerPort"] for each in self._container["ports"] if each["name"] == settings["httpGet"]["port"])
-        return probe(f"http://{self.host.ip}:{port}{settings['httpGet']['path']}", settings["timeoutSeconds"])
+        return probe(f"{settings['httpGet']['scheme'].lower()}://{self.host.ip}:{port}{settings['httpGet']['path']}", settings["timeoutSeconds"])
 
     def _probe_until_exit(self):
         probes = {kind: self._container[kind] for kind in ("readinessProbe", "livenessProbe") if kind in self._container}

@@ -5,8 +5,16 @@ image:
   repository: seshat
   # Default: the chart's appVersion.
   tag: ""
+  # Such as sha256:...; it overrides the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
+
+# The name of the objects is RELEASE-seshat. These replace "seshat", or all of it. Do not change them later.
+nameOverride: ""
+fullnameOverride: ""
+# Labels for all objects.
+commonLabels: {}
 
 # The number of nodes: 3 or more, or 1 for development. Lower it only with `helm upgrade`.
 replicas: 3
@@ -15,7 +23,7 @@ shards: 1
 replicationFactor: 3
 
 # A Secret with the keys `password` and `cluster-secret`. Default: the chart makes one with random values, and
-# keeps it. Tools that only render the chart, such as Argo CD, need a Secret of your own.
+# keeps it.
 existingSecret: ""
 
 # Each Secret needs the keys tls.crt, tls.key and ca.crt, as cert-manager makes them. Nodes notice a renewal.
@@ -44,6 +52,7 @@ sql:
   # The Service NAME-sql.
   service:
     type: ClusterIP
+    loadBalancerSourceRanges: []
     annotations: {}
 
 # Further settings of seshat.toml.example, such as `log.format: json`. They override those of the chart.
@@ -55,7 +64,7 @@ resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
 
-# The volume of each node. Kubernetes allows no later change of these values.
+# The volume of each node. docs/kubernetes.md says how to enlarge it.
 storage:
   size: 20Gi
   className: ""
@@ -68,7 +77,64 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+# For the pods of nodes and of jobs.
+podLabels: {}
 podAnnotations: {}
+# Only for the pods of jobs, such as `sidecar.istio.io/inject: "false"`.
+jobs:
+  podLabels: {}
+  podAnnotations: {}
+  # Backups have their own.
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+# Nodes and backups use it, for example for a cloud's role. It needs no rights in Kubernetes.
+serviceAccount:
+  create: false
+  # Default: NAME if the chart creates it, and else "default".
+  name: ""
+  annotations: {}
+  automount: false
+
+# OpenShift chooses the ids itself: set runAsUser, runAsGroup and fsGroup to null. Do not change runAsUser later.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # Otherwise each mount makes all files writable for the group, and PostgreSQL refuses its data.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# This also succeeds while the node starts, and when a majority is lost: a restart would not help then.
+livenessProbe: {enabled: true, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+startupProbe: {enabled: false, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 60}
+# An election is shorter than three periods, so it does not empty the Service. Updates need this probe.
+readinessProbe: {periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 3}
+# With SQL, a node may need 55 s to stop.
+terminationGracePeriodSeconds: 60
+
+# For nodes and backups, in the form of Kubernetes: for example a disk for sql.archive_dir, or a proxy.
+extraVolumes: []
+extraVolumeMounts: []
+extraEnvVars: []
+# For nodes.
+extraInitContainers: []
+extraContainers: []
+
+networkPolicy:
+  # Only nodes may then reach the port for nodes.
+  enabled: false
+  # If false, clients must be in this namespace, and have the label NAME-client: "true".
+  allowExternal: true
+  # If false, pods reach only each other and DNS. Add your bucket to extraEgress.
+  allowExternalEgress: true
+  extraIngress: []
+  extraEgress: []
 
 disruptionBudget:
   enabled: true
@@ -77,12 +143,17 @@ disruptionBudget:
 # The Service for clients.
 service:
   type: ClusterIP
+  # Also for NAME-sql, such as PreferDualStack and [IPv6, IPv4]. Nodes listen on IPv6 if their pod has it.
+  ipFamilyPolicy: ""
+  ipFamilies: []
+  loadBalancerSourceRanges: []
   annotations: {}
 
 backup:
   # A URL such as s3://bucket/kv, or /backups with `claim`. Default: no backups.
   to: ""
   schedule: "17 * * * *"
+  # A number, or "all" if the credentials may not delete.
   keep: 24
   # A Secret with variables for rclone, such as AWS_ACCESS_KEY_ID (docs/backup.md).
   secret: ""
@@ -96,6 +167,11 @@ monitoring:
   enabled: false
   # The labels by which your Prometheus selects them, such as `release: prometheus`.
   labels: {}
+  # Prometheus logs in as the user seshat-metrics, who may only run INFO. A Secret whose key `password` is its password.
+  # Default: the chart makes NAME-prometheus.
+  existingSecret: ""
+  # With tls.clients, Prometheus uses HTTPS. Further fields for its tlsConfig, such as `cert` and `keySecret`.
+  tlsConfig: {}
 
 # The pods mount their volumes, but start no node: for `seshat recover` and `seshat restore`.
 maintenance: false

@@ -1,5 +1,7 @@
 {{- define "seshat.name" -}}
-{{ ternary .Release.Name (print .Release.Name "-seshat") (contains "seshat" .Release.Name) | trunc 45 | trimSuffix "-" }}
+{{- if not .Values.serviceAccount }}{{ fail "this chart has new values: use --reset-then-reuse-values in place of --reuse-values" }}{{ end }}
+{{- $app := .Values.nameOverride | default "seshat" -}}
+{{ .Values.fullnameOverride | default (ternary .Release.Name (print .Release.Name "-" $app) (contains $app .Release.Name)) | trunc 45 | trimSuffix "-" }}
 {{- end }}
 
 {{/* Pods of every namespace resolve POD.<this>, whatever the domain of the Kubernetes cluster is. */}}
@@ -11,15 +13,42 @@
 {{ .Values.existingSecret | default (include "seshat.name" .) }}
 {{- end }}
 
-{{- define "seshat.labels" -}}
+{{- define "seshat.metricsSecret" -}}
+{{ .Values.monitoring.existingSecret | default (print (include "seshat.name" .) "-prometheus") }}
+{{- end }}
+
+{{- define "seshat.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary (include "seshat.name" .) "default" .Values.serviceAccount.create) }}
+{{- end }}
+
+{{- define "seshat.release" -}}
 app.kubernetes.io/name: seshat
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* The pods of jobs lack the last label. */}}
+{{- define "seshat.labels" -}}
+{{ merge (include "seshat.release" . | fromYaml) .Values.commonLabels | toYaml }}
+{{- end }}
+
 {{- define "seshat.selector" -}}
-{{ include "seshat.labels" . }}
+{{ include "seshat.release" . }}
 app.kubernetes.io/component: node
+{{- end }}
+
+{{- define "seshat.jobMetadata" -}}
+{{- $own := set (include "seshat.release" . | fromYaml) "app.kubernetes.io/component" "job" -}}
+labels: {{ merge $own .Values.jobs.podLabels .Values.podLabels .Values.commonLabels | toJson }}
+annotations: {{ merge dict .Values.jobs.podAnnotations .Values.podAnnotations | toJson }}
+{{- end }}
+
+{{- define "seshat.serviceNetwork" }}
+{{- range $key, $value := pick .Values.service "ipFamilyPolicy" "ipFamilies" }}{{ if $value }}
+  {{ $key }}: {{ toJson $value }}
+{{- end }}{{ end }}
+{{- end }}
+
+{{- define "seshat.scheme" -}}
+{{ ternary "https" "http" (contains "\nadmin.tls = true" (include "seshat.settings" .)) }}
 {{- end }}
 
 {{/* A change of these restarts the pods. */}}
@@ -37,7 +66,7 @@ app.kubernetes.io/component: node
   {{- $all = merge $all (dict "sql.enabled" true "sql.addr" "0.0.0.0:5432") }}
 {{- end }}
 {{- if $values.tls.clients.secret }}
-  {{- $all = merge $all (dict "client.tls_port" 6379 "client.tls_only" true "sql.tls" "required"
+  {{- $all = merge $all (dict "client.tls_port" 6379 "client.tls_only" true "sql.tls" "required" "admin.tls" true
         "client.tls_auth_clients" $values.tls.clients.authenticate "client.tls_cert_file" "/etc/seshat-clients/tls.crt"
         "client.tls_key_file" "/etc/seshat-clients/tls.key" "client.tls_ca_file" "/etc/seshat-clients/ca.crt") }}
 {{- end }}
@@ -46,6 +75,10 @@ app.kubernetes.io/component: node
         "peer_tls.key_file" "/etc/seshat-peers/tls.key" "peer_tls.ca_file" "/etc/seshat-peers/ca.crt") }}
 {{- end }}
 {{- range $key, $value := $values.settings }}{{ $all = set $all $key $value }}{{ end -}}
+{{- if $values.sql.enabled }}
+  {{- /* PostgreSQL crashes where the machine has huge pages, but the pod may not use them. */}}
+  {{- $all = set $all "sql.settings" (print "huge_pages = off; " (get $all "sql.settings")) }}
+{{- end }}
 {{- range $key, $value := $all }}
 {{ $key }} = {{ toRawJson $value }}
 {{- end }}
@@ -57,21 +90,17 @@ app.kubernetes.io/component: node
 {{- if .Values.tls.clients.secret }} --tls{{ end }}
 {{- end }}
 
-{{/* What all pods have. It ends with the list of volumes, so that a template can add some. */}}
+{{/* What all pods have. */}}
 {{- define "seshat.pod" -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  # Otherwise each mount makes all files writable for the group, and PostgreSQL refuses its data.
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- end }}
+
+{{/* A template can add volumes after this. */}}
+{{- define "seshat.volumes" -}}
 volumes:
   - {name: settings, configMap: {name: {{ include "seshat.name" . }}}}
   - {name: tmp, emptyDir: {}}
@@ -80,25 +109,34 @@ volumes:
   {{- end }}{{ end }}
 {{- end }}
 
-{{/* What all containers have. It ends with the list of mounts. */}}
+{{/* The same for nodes and backups. Hooks go without, because they may run before these objects exist. */}}
+{{- define "seshat.accountAndVolumes" -}}
+serviceAccountName: {{ include "seshat.serviceAccount" . | quote }}
+automountServiceAccountToken: {{ .Values.serviceAccount.automount }}
+{{ include "seshat.volumes" . }}
+  {{- range .Values.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* What all containers have. */}}
 {{- define "seshat.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ .Values.image.repository }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+securityContext: {{ toJson .Values.containerSecurityContext }}
+{{- end }}
+
+{{/* A template can add variables after this. */}}
+{{- define "seshat.env" -}}
 env:
   {{- range $name, $key := dict "SESHAT_CLIENT_REQUIREPASS" "password" "REDISCLI_AUTH" "password" "SESHAT_CLUSTER_SECRET" "cluster-secret" }}
   - name: {{ $name }}
     valueFrom: {secretKeyRef: {name: {{ include "seshat.secret" $ }}, key: {{ $key }}}}
   {{- end }}
-  {{- with .Values.sql.superuserSecret }}
-  - name: SESHAT_SQL_ADMIN_PASSWORD
-    valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: password}}
-  {{- end }}
-  - name: SESHAT_NODE_ZONE
-    valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- end }}
+
+{{/* A template can add mounts after this. */}}
+{{- define "seshat.mounts" -}}
 volumeMounts:
   - {name: settings, mountPath: /etc/seshat}
   - {name: tmp, mountPath: /tmp}
@@ -107,7 +145,18 @@ volumeMounts:
   {{- end }}{{ end }}
 {{- end }}
 
-{{/* Where a container finds the backups. It follows "seshat.container". */}}
+{{/* For nodes and backups. It follows "seshat.env", and ends with the list of mounts. */}}
+{{- define "seshat.extraEnvAndMounts" }}
+  {{- range .Values.extraEnvVars }}
+  - {{ toJson . }}
+  {{- end }}
+{{ include "seshat.mounts" . }}
+  {{- range .Values.extraVolumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* Where a container finds the backups. It follows the list of mounts. */}}
 {{- define "seshat.backupAccess" }}
   {{- if .Values.backup.claim }}
   - {name: backups, mountPath: /backups}

@@ -17,9 +17,11 @@ spec:
       # A backup that hangs would prevent all later ones.
       activeDeadlineSeconds: 43200
       template:
+        metadata: {{- include "seshat.jobMetadata" $ | nindent 10 }}
         spec:
           restartPolicy: Never
           {{- include "seshat.pod" $ | nindent 10 }}
+          {{- include "seshat.accountAndVolumes" $ | nindent 10 }}
             {{- with .claim }}
             - {name: backups, persistentVolumeClaim: {claimName: {{ . | quote }}}}
             {{- end }}
@@ -29,5 +31,7 @@ spec:
               args: {{ concat (list "backup" .to "--once" "--every" "1s" "--keep" (toString .keep)) (include "seshat.clientFlags" $ | splitList " ") | toJson }}
               resources: {{ toJson .resources }}
               {{- include "seshat.container" $ | nindent 14 }}
+              {{- include "seshat.env" $ | nindent 14 }}
+              {{- include "seshat.extraEnvAndMounts" $ | indent 14 }}
               {{- include "seshat.backupAccess" $ | indent 14 }}
 {{- end }}{{ end }}

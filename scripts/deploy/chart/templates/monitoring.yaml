@@ -8,7 +8,7 @@ kind: Secret
 metadata:
   name: {{ $name }}-metrics
   labels: {{ $labels }}
-data: {user: {{ b64enc "default" }}}
+data: {user: {{ b64enc "seshat-metrics" }}}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -20,9 +20,18 @@ spec:
     matchLabels: {{- include "seshat.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: http
+      {{- if eq (include "seshat.scheme" .) "https" }}
+      {{- if and (eq .Values.tls.clients.authenticate "yes") (not .Values.monitoring.tlsConfig.cert) }}
+        {{- fail "with tls.clients.authenticate, Prometheus needs a certificate: set cert and keySecret in monitoring.tlsConfig" }}
+      {{- end }}
+      {{- $tls := dict "serverName" (print $name "." .Release.Namespace ".svc") "ca" (dict "secret" (dict "name" .Values.tls.clients.secret "key" "ca.crt")) }}
+      {{- range $key, $value := .Values.monitoring.tlsConfig }}{{ $_ := set $tls $key $value }}{{ end }}
+      scheme: https
+      tlsConfig: {{ toJson $tls }}
+      {{- end }}
       basicAuth:
         username: {name: {{ $name }}-metrics, key: user}
-        password: {name: {{ include "seshat.secret" . }}, key: password}
+        password: {name: {{ include "seshat.metricsSecret" . }}, key: password}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}

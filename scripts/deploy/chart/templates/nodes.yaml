@@ -12,12 +12,11 @@ spec:
     matchLabels: {{- include "seshat.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "seshat.selector" . | nindent 8 }}
+      labels: {{- merge (include "seshat.selector" . | fromYaml) .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
         serves-clients: {{ not .Values.maintenance | quote }}
       annotations: {{ merge (dict "checksum/settings" (include "seshat.settings" . | sha256sum)) .Values.podAnnotations | toJson }}
     spec:
-      # With SQL, a node may need 55 s to stop.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       priorityClassName: {{ .Values.priorityClassName | quote }}
       {{- $nodes := dict "matchLabels" (include "seshat.selector" . | fromYaml) }}
       {{- $affinity := deepCopy .Values.affinity }}
@@ -31,19 +30,38 @@ spec:
         - {topologyKey: {{ $key }}, maxSkew: 1, whenUnsatisfiable: {{ $rule }}, labelSelector: {{ toJson $nodes }}}
         {{- end }}
       {{- include "seshat.pod" . | nindent 6 }}
+      {{- include "seshat.accountAndVolumes" . | nindent 6 }}
         {{- if .Values.sql.enabled }}
         - {name: shared-memory, emptyDir: {medium: Memory, sizeLimit: {{ .Values.sql.sharedMemory }}}}
         {{- end }}
         {{- if and .Values.maintenance .Values.backup.claim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claim | quote }}}}
         {{- end }}
+      initContainers: {{ toJson .Values.extraInitContainers }}
       containers:
         - name: seshat
           resources: {{ toJson .Values.resources }}
           {{- include "seshat.container" . | nindent 10 }}
+          {{- include "seshat.env" . | nindent 10 }}
+            - name: SESHAT_NODE_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - name: POD_IPS
+              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
+            {{- with .Values.sql.superuserSecret }}
+            - name: SESHAT_SQL_ADMIN_PASSWORD
+              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: password}}
+            {{- end }}
+            {{- if .Values.monitoring.enabled }}
+            - name: METRICS_PASSWORD
+              valueFrom: {secretKeyRef: {name: {{ include "seshat.metricsSecret" . | quote }}, key: password}}
+            {{- end }}
+          {{- include "seshat.extraEnvAndMounts" . | indent 10 }}
             - {name: data, mountPath: /var/lib/seshat}
             {{- if .Values.sql.enabled }}
             - {name: shared-memory, mountPath: /dev/shm}
+            {{- if ne 10001 (.Values.podSecurityContext.runAsUser | default 10001 | int) }}
+            - {name: settings, mountPath: /etc/passwd, subPath: passwd}
+            {{- end }}
             {{- end }}
           {{- if .Values.maintenance }}
           {{- include "seshat.backupAccess" . | indent 10 }}
@@ -57,9 +75,18 @@ spec:
             - |
               if [ -e data/removed ] && [ ! -e /tmp/was-member ]; then rm -rf data.removed; mv data data.removed; fi
               [ -e data ] || touch /tmp/was-member
+              {{- if .Values.monitoring.enabled }}
+              {
+                echo "user seshat-metrics on #$(printf %s "$METRICS_PASSWORD" | sha256sum | cut -c 1-64) +info"
+                cat {{ get .Values.settings "client.acl_file" | default "/dev/null" | squote }}
+              } > /tmp/users.acl
+              export SESHAT_CLIENT_ACL_FILE=/tmp/users.acl
+              {{- end }}
+              set -f
+              case $POD_IPS in *:*) set -- $(sed -n 's/^\(.*addr\) = "0.0.0.0:\(.*\)"$/--\1=[::]:\2/p' /etc/seshat/seshat.toml) ;; esac
               name=$HOSTNAME.{{ include "seshat.domain" . }}
               exec env --block-signal=TERM seshat --config /etc/seshat/seshat.toml --id $((${HOSTNAME##*-} + 1)) \
-                --advertise-addr $name:7379 --advertise-client-addr $name:6379
+                --advertise-addr $name:7379 --advertise-client-addr $name:6379 "$@"
           ports:
             - {name: redis, containerPort: 6379}
             - {name: peers, containerPort: 7379}
@@ -67,19 +94,24 @@ spec:
           # The Service needs a moment until it sends no more clients.
           lifecycle:
             preStop: {exec: {command: [sleep, "3"]}}
-          # Also succeeds while the node starts, and when a majority is lost: a restart would not help then.
-          livenessProbe:
-            httpGet: {path: /live, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          # An election is shorter than three periods, so it does not empty the Service.
+          {{- range $kind, $probe := pick .Values "livenessProbe" "startupProbe" }}{{ if $probe.enabled }}
+          {{ $kind }}:
+            httpGet: {path: /live, port: http, scheme: {{ include "seshat.scheme" $ | upper }}}
+            {{- omit $probe "enabled" | toYaml | nindent 12 }}
+          {{- end }}{{ end }}
           readinessProbe:
-            exec: {command: [sh, -c, "curl -sS --fail-with-body --max-time 2 127.0.0.1:9090/ready && touch /tmp/was-member"]}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 3
+            exec:
+              command:
+                - sh
+                - -ec
+                - |
+                  curl -sSk --noproxy '*' --fail-with-body --max-time {{ sub .Values.readinessProbe.timeoutSeconds 1 }}.5 {{ include "seshat.scheme" . }}://127.0.0.1:9090/ready
+                  : > /tmp/was-member
+            {{- toYaml .Values.readinessProbe | nindent 12 }}
           {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -3,8 +3,8 @@
 {{- if and $shrinks .Values.maintenance }}{{ fail "nodes cannot leave during maintenance: lower replicas afterwards" }}{{ end }}
 {{- if not .Values.maintenance }}
 # Before Helm lowers `replicas`, this job lets the surplus nodes leave. If it fails, no pod is deleted.
-
 # It also runs where the old number is unknown: in a rollback, and with tools that only render the chart.
+# Those run it before the first installation, too, so all that it mounts is optional.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -16,13 +16,18 @@ metadata:
 spec:
   backoffLimit: 2
   template:
+    metadata: {{- include "seshat.jobMetadata" . | nindent 6 }}
     spec:
       restartPolicy: Never
-      {{- include "seshat.pod" . | replace "configMap: {" "configMap: {optional: true, " | nindent 6 }}
+      automountServiceAccountToken: false
+      {{- if or (not .Values.serviceAccount.create) (lookup "v1" "ServiceAccount" .Release.Namespace (include "seshat.serviceAccount" .)) }}
+      serviceAccountName: {{ include "seshat.serviceAccount" . | quote }}
+      {{- end }}
+      {{- include "seshat.pod" . | nindent 6 }}
+      {{- regexReplaceAll "(configMap|secret): {" (include "seshat.volumes" .) "${0}optional: true, " | nindent 6 }}
       containers:
         - name: leave
-          resources:
-            requests: {cpu: 100m, memory: 128Mi}
+          resources: {{ toJson .Values.jobs.resources }}
           # Exit code 3: the node that was asked has stopped. 4: replicas are still moving.
           command:
             - sh
@@ -37,4 +42,6 @@ spec:
                 done
               done
           {{- include "seshat.container" . | nindent 10 }}
+          {{- include "seshat.env" . | replace "Ref: {" "Ref: {optional: true, " | nindent 10 }}
+          {{- include "seshat.mounts" . | nindent 10 }}
 {{- end }}

@@ -1,4 +1,5 @@
 # For clients. It has only the nodes that are ready, and each of them serves every key.
+# appProtocol keeps a service mesh from parsing the connections.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,12 +8,14 @@ metadata:
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   type: {{ .Values.service.type }}
+  loadBalancerSourceRanges: {{ toJson .Values.service.loadBalancerSourceRanges }}
+  {{- include "seshat.serviceNetwork" . }}
   selector: {{- include "seshat.selector" . | nindent 4 }}
     serves-clients: "true"
   ports:
-    - {name: redis, port: 6379}
+    - {name: redis, port: 6379, appProtocol: tcp}
     {{- if .Values.sql.enabled }}
-    - {name: sql, port: 5432}  # for clients from before the next Service existed
+    - {name: sql, port: 5432, appProtocol: tcp}  # for clients from before the next Service existed
     {{- end }}
 {{- if .Values.sql.enabled }}
 ---
@@ -22,13 +25,15 @@ kind: Service
 metadata:
   name: {{ include "seshat.name" . }}-sql
   labels: {{- include "seshat.labels" . | nindent 4 }}
-  annotations: {{ toJson (dig "service" "annotations" dict .Values.sql) }}
+  annotations: {{ toJson .Values.sql.service.annotations }}
 spec:
-  type: {{ dig "service" "type" "ClusterIP" .Values.sql }}
+  type: {{ .Values.sql.service.type }}
+  loadBalancerSourceRanges: {{ toJson .Values.sql.service.loadBalancerSourceRanges }}
+  {{- include "seshat.serviceNetwork" . }}
   selector: {{- include "seshat.selector" . | nindent 4 }}
     serves-clients: "true"
   ports:
-    - {name: sql, port: 5432}
+    - {name: sql, port: 5432, appProtocol: tcp}
 {{- end }}
 ---
 # Gives each node a name. Nodes need the names before they are ready.
@@ -42,6 +47,6 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "seshat.selector" . | nindent 4 }}
   ports:
-    - {name: redis, port: 6379}
-    - {name: peers, port: 7379}
-    - {name: http, port: 9090}
+    - {name: redis, port: 6379, appProtocol: tcp}
+    - {name: peers, port: 7379, appProtocol: tcp}
+    - {name: http, port: 9090, appProtocol: tcp}

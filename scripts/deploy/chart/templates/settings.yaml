@@ -5,6 +5,9 @@ metadata:
   labels: {{- include "seshat.labels" . | nindent 4 }}
 data:
   replicas: {{ .Values.replicas | quote }}
+  # PostgreSQL needs a name for its user id.
+  passwd: |
+    seshat:x:{{ int .Values.podSecurityContext.runAsUser }}:{{ int .Values.podSecurityContext.runAsGroup }}::/var/lib/seshat:/bin/sh
   seshat.toml: |
     # An empty node asks all others, because any of them may be the last one with data.
     cluster.initial_members = [
@@ -13,18 +16,3 @@ data:
     {{- end }}
     ]
     {{- include "seshat.settings" . | trim | nindent 4 }}
-{{- if not .Values.existingSecret }}
-{{- $old := (lookup "v1" "Secret" .Release.Namespace (include "seshat.name" .)).data | default dict }}
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ include "seshat.name" . }}
-  labels: {{- include "seshat.labels" . | nindent 4 }}
-  # It outlives the release, as the volumes do.
-  annotations: {helm.sh/resource-policy: keep}
-data:
-  {{- range list "password" "cluster-secret" }}
-  {{ . }}: {{ get $old . | default (randAlphaNum 32 | b64enc) | quote }}
-  {{- end }}
-{{- end }}
