@@ -131,6 +131,12 @@ struct Client final : ClientSocket {
            unconsumed_input().size() < (io_thread_may_reallocate_input ? 1 : kMaxDelayedInputBytes);
   }
 
+  // Call this only between requests, because their arguments point into the input buffer.
+  void free_consumed_input() {
+    if (is_reading) return;
+    shrink_input_after_large_request(*this);
+    input_buffer_bytes = input.size();
+  }
   // Prepares the input buffer for a read, and returns whether to start the read. Returns false
   // while the client has too many requests in flight, so that TCP slows the client down. After QUIT
   // or a protocol error, input is still read, but discarded. If the node stopped reading, a client

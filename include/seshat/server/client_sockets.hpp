@@ -148,6 +148,9 @@ struct ClientSocket : WatchedSocket {
 void reserve_input_space(ClientSocket& client);
 // Shrinks the input buffer to its initial size. All input must have been consumed.
 void shrink_input_buffer(ClientSocket& client);
+// Shrinks a large input buffer in which little input is left. Otherwise a large request would count
+// twice while it runs: there, and in its log entry.
+void shrink_input_after_large_request(ClientSocket& client);
 
 // A completed read, write or close.
 struct SocketEvent {
@@ -259,6 +262,16 @@ inline void reserve_input_space(ClientSocket& client) {
   client.input_end -= client.input_begin;
   client.input_begin = 0;
   client.input.resize(std::max(client.input.size(), 2 * client.input_end));
+}
+
+inline void shrink_input_after_large_request(ClientSocket& client) {
+  constexpr std::size_t kLargeBufferBytes = 4 << 20;
+  const std::size_t left_bytes = client.input_end - client.input_begin;
+  if (client.input.size() < kLargeBufferBytes || left_bytes > client.input.size() / 64) return;
+  client.input.move_to_front(client.input_begin, client.input_end);
+  client.input_begin = 0;
+  client.input_end = left_bytes;
+  client.input.resize(std::max(2 * left_bytes, client_sockets_detail::kNormalInputBufferBytes));
 }
 
 inline void shrink_input_buffer(ClientSocket& client) {

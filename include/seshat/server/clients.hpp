@@ -674,6 +674,7 @@ inline void Clients::serve(const ClientPtr& client) {
   Connection& connection = client->connection;
   if (client->is_waiting_for_output_drain || !connection.needs_input())
     execute_buffered_requests(client);
+  if (!client->is_closed) client->free_consumed_input();
   if (!client->is_closed) write_output(client);
   if (!client->is_closed) enforce_memory_limits(client);
   if (client->is_closed) return;
