@@ -37,7 +37,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends redis-tools cur
     rm -rf /var/lib/apt/lists/*
 COPY --from=build /source/build/archive/root/usr/local /usr/local
 # Without a password, the node refuses clients from outside the container, and tells them why.
-RUN mkdir /etc/seshat && \
+# The image of 1.1 had the program in /usr/bin.
+RUN ln -s /usr/local/bin/seshat /usr/bin/seshat && mkdir /etc/seshat && \
     sed -e 's|^#data_dir = .*|data_dir = "/var/lib/seshat"|' -e 's|^#profile = .*|profile = "applications"|' \
         -e 's|^#client_addr = .*|client_addr = "0.0.0.0:6379"|' /usr/local/share/seshat/seshat.toml.example > /etc/seshat/seshat.toml
 ENV SESHAT_CONFIG=/etc/seshat/seshat.toml

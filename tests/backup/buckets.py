@@ -1,6 +1,6 @@
 """Stand-ins for S3 and Google Cloud Storage that check rights, and a relay that breaks connections.
 
-They have one bucket, named "bucket", and only what rclone uses. The rights are those of the providers' API references.
+They have one bucket, named "bucket", and only what rclone uses. Their checks were not compared with a real cloud.
 """
 
 import contextlib

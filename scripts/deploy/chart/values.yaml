@@ -84,7 +84,7 @@ podAnnotations: {}
 jobs:
   podLabels: {}
   podAnnotations: {}
-  # Backups have their own.
+  # Backups use backup.resources instead.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
@@ -167,7 +167,7 @@ monitoring:
   enabled: false
   # The labels by which your Prometheus selects them, such as `release: prometheus`.
   labels: {}
-  # Prometheus logs in as the user seshat-metrics, who may only run INFO. A Secret whose key `password` is its password.
+  # Prometheus logs in as the user seshat-metrics, and may only run INFO. This Secret has its `password`.
   # Default: the chart makes NAME-prometheus.
   existingSecret: ""
   # With tls.clients, Prometheus uses HTTPS. Further fields for its tlsConfig, such as `cert` and `keySecret`.

@@ -1,5 +1,5 @@
-// When logs are cut, and who is sent which snapshot: one node over a disk in memory, in virtual
-// time. Its follower is played by the test; snapshots go to it over real sockets.
+// Tests log compaction and snapshot transfers, with one node, a disk in memory and virtual time.
+// The test plays the follower, which gets its snapshots over real sockets.
 #include <algorithm>
 #include <atomic>
 #include <chrono>
@@ -414,8 +414,7 @@ void change_kept(MemoryDisk& disk, const std::string& extension,
 
 }  // namespace
 
-// ---- Cutting
-// ----------------------------------------------------------------------------------------
+// ---- Cutting ------------------------------------------------------------------------------------
 
 TEST_CASE("large values: the log is cut by its bytes, however few entries they are",
           "[snapshot][exchange][waits]") {
@@ -455,8 +454,7 @@ TEST_CASE("a log is cut early only while it fills within seconds", "[snapshot][e
   CHECK((site.first_index() > written) == is_quick);
 }
 
-// ---- The log behind a snapshot that is on its way
-// ---------------------------------------------------
+// ---- The log behind a snapshot that is on its way -----------------------------------------------
 
 TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is on its way",
           "[snapshot][exchange][waits]") {
@@ -555,8 +553,7 @@ TEST_CASE("a snapshot is asked for again while it is on its way: the log stays t
   CHECK(site.offered.indexes().size() == 1);
 }
 
-// ---- Snapshots that are kept, and go
-// ----------------------------------------------------------------
+// ---- Snapshots that are kept, and go ------------------------------------------------------------
 
 TEST_CASE("a snapshot that an administrator asked for stays; those for members go after use",
           "[snapshot][exchange][waits]") {
@@ -710,8 +707,7 @@ TEST_CASE("a node that loses its leadership while it opens a snapshot does not s
   }
 }
 
-// ---- A snapshot that comes in
-// -----------------------------------------------------------------------
+// ---- A snapshot that comes in -------------------------------------------------------------------
 
 // Offers the same snapshot at each call, and returns the writer that the node has chosen for it.
 std::shared_ptr<SnapshotWriter> offer_snapshot(Site& site) {
