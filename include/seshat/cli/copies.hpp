@@ -57,6 +57,8 @@ namespace detail {
 inline Result<void> check_fork_members(const StoppedNodeSummary& node,
                                        const std::map<NodeId, std::string>& addrs, bool force) {
   const std::map<NodeId, NodeInfo>& members = node.membership.members;
+  if (members.empty())
+    return Error{"this copy was made before its node knew the cluster's members. Make a new copy"};
   std::ptrdiff_t listed_voter_count = 0;
   for (const auto& [id, addr] : addrs) {
     const std::string node_name = "node " + std::to_string(id.value);

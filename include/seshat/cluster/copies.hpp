@@ -50,8 +50,10 @@ inline constexpr std::string_view kCopyAdvice =
 
 // Returns why a directory may be a copy, and must not start with the settings `node`. Returns
 // nullopt if it may start. `record` is the directory's membership record, which may be empty.
+// `has_raft_state` is whether the node has ever voted or stored an entry.
 [[nodiscard]] inline std::optional<std::string> why_directory_may_be_copy(
-    const NodeIdentity& identity, const ClusterMembership& record, const Config::Node& node) {
+    const NodeIdentity& identity, const ClusterMembership& record, bool has_raft_state,
+    const Config::Node& node) {
   const std::string node_name = "node " + std::to_string(identity.id.value);
   if (identity.is_copy)
     return "the cluster has refused " + node.data_dir + ", because another directory serves as " +
@@ -59,17 +61,20 @@ inline constexpr std::string_view kCopyAdvice =
   const auto self = record.members.find(identity.id);
   const bool is_listed =
       self != record.members.end() && self->second.incarnation == identity.incarnation;
+  const auto is_other_member = [&](const auto& member) {
+    return member.first != identity.id && member.second.state != MemberState::kRemoved;
+  };
   const bool is_alone =
-      is_listed && std::ranges::all_of(record.members, [&](const auto& member) {
-        return member.first == identity.id || member.second.state == MemberState::kRemoved;
-      });
+      record.members.empty()
+          ? !identity.origin.has_join_address() && identity.origin.initial_members.size() == 1
+          : is_listed && std::ranges::none_of(record.members, is_other_member);
   // Before release 1.2, only the membership record had the name. A recovered node may take any.
   const bool is_recovered = is_alone && !record.previous_cluster_id.empty();
   const std::string& name =
       identity.addr.empty() && is_listed && !is_recovered ? self->second.addr : identity.addr;
   const std::optional<HostPort> host_port = split_host_port(name);
   if (!host_port || node.advertise_addr.empty() || node.advertise_addr == name ||
-      (identity.cluster_id.empty() && !is_listed))
+      (identity.cluster_id.empty() && !has_raft_state))
     return std::nullopt;
   if (node.is_advertise_addr_guessed && is_short_form_of(node.advertise_addr, name))
     return std::nullopt;

@@ -452,8 +452,9 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  if (const auto reason = why_directory_may_be_copy(
-          identity, membership_.record().value_or(ClusterMembership{}), environment_.config.node))
+  if (const auto reason =
+          why_directory_may_be_copy(identity, membership_.record().value_or(ClusterMembership{}),
+                                    !storage.is_new_node(), environment_.config.node))
     return Error{*reason + ". " + std::string(kCopyAdvice)};
   const StoredBootstrapState stored_state{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),

@@ -14,11 +14,12 @@ struct Directory {  // of node 1
     Config::Node node;
     node.advertise_addr = addr;
     node.is_advertise_addr_guessed = is_guessed;
-    return !why_directory_may_be_copy(identity, record, node);
+    return !why_directory_may_be_copy(identity, record, has_raft_state, node);
   }
 
   NodeIdentity identity{NodeId{1}, 7, "cluster"};
   ClusterMembership record;
+  bool has_raft_state = true;
 };
 
 }  // namespace
@@ -31,6 +32,18 @@ TEST_CASE("a member starts only under its own name, also with data of 1.1", "[cl
   CHECK_FALSE(directory.starts_at("a.staging:7379"));
   CHECK_FALSE(directory.starts_at("a.db:7380"));
   CHECK_FALSE(directory.starts_at("b:7379", true));
+}
+
+TEST_CASE("a founder keeps its name from its first vote on, before it knows the cluster's id",
+          "[cluster]") {
+  Directory directory("a:7379", 0);
+  directory.identity.cluster_id.clear();
+  directory.identity.origin.initial_members = {{NodeId{1}, "a:7379"}};
+  CHECK(directory.starts_at("c:7379", true));
+  directory.identity.origin.initial_members[NodeId{2}] = "b:7379";
+  CHECK_FALSE(directory.starts_at("c:7379", true));
+  directory.has_raft_state = false;
+  CHECK(directory.starts_at("c:7379"));
 }
 
 TEST_CASE("a single node needs a command only to change a real name", "[cluster]") {
