@@ -309,8 +309,9 @@ class MetricsPageWriter {
     for (const auto& [label, command] : commands) {
       writer_.write_histogram({{"node_id", node_id_label_}, {"command", label}}, command.durations);
     }
-    write_gauge("requests_in_flight", "Requests that wait for the disk or for other nodes",
-                metrics_.requests_in_flight);
+    writer_.begin_metric("requests_in_flight", "gauge",
+                         "Requests that wait for the disk or for other nodes");
+    writer_.write_sample({{"node_id", node_id_label_}}, metrics_.requests_in_flight);
     write_counter("seshat_keyspace_hits_total", "Keys that reads have found",
                   metrics_.keyspace_hits);
     write_counter("seshat_keyspace_misses_total", "Keys that reads have not found",

@@ -7,7 +7,8 @@
 //
 //   text: 2026-11-21T17:04:26.123Z INFO  became leader node=1 group=1 term=5
 //   JSON: {"time":"2026-11-21T17:04:26.123Z","level":"info","target":"node","thread":"seshat",
-//          "message":"became leader","node":1,"group":1,"term":5}   (one line, wrapped here)
+//          "file":"seshat/node.hpp","line":42,"message":"became leader","node":1,"group":1,
+//          "term":5}   (one line, wrapped here)
 //
 // Each LogComponent has its own level, which can change at any time. After enable_rate_limit(), at
 // most kMaxRepeatsPerSecond lines with the same message are written per second. A summary reports
@@ -89,6 +90,17 @@ struct LogField {
 
 using LogFields = std::initializer_list<LogField>;
 
+// The place of a logging call. std::source_location would need clang 16.
+struct SourceLine {
+  const char* file;
+  int line;
+
+  // Returns the place of the caller, if it is used as a default argument.
+  static SourceLine current(const char* file = __builtin_FILE(), int line = __builtin_LINE()) {
+    return {file, line};
+  }
+};
+
 // A callback that receives one complete log line with its '\n'. The callback runs on any thread
 // that logs, and must not throw.
 using LogSink = std::function<void(std::string_view line)>;
@@ -145,20 +157,25 @@ class Logger {
                         std::memory_order_relaxed);
   }
 
-  void log(LogLevel level, std::string_view message, LogFields fields = {}) const {
-    if (is_enabled(level)) write_rate_limited(level, message, fields);
+  void log(LogLevel level, std::string_view message, LogFields fields = {},
+           SourceLine source = SourceLine::current()) const {
+    if (is_enabled(level)) write_rate_limited(level, message, fields, source);
   }
-  void debug(std::string_view message, LogFields fields = {}) const {
-    if (is_enabled(LogLevel::kDebug)) write_rate_limited(LogLevel::kDebug, message, fields);
+  void debug(std::string_view message, LogFields fields = {},
+             SourceLine source = SourceLine::current()) const {
+    if (is_enabled(LogLevel::kDebug)) write_rate_limited(LogLevel::kDebug, message, fields, source);
   }
-  void info(std::string_view message, LogFields fields = {}) const {
-    if (is_enabled(LogLevel::kInfo)) write_rate_limited(LogLevel::kInfo, message, fields);
+  void info(std::string_view message, LogFields fields = {},
+            SourceLine source = SourceLine::current()) const {
+    if (is_enabled(LogLevel::kInfo)) write_rate_limited(LogLevel::kInfo, message, fields, source);
   }
-  void warn(std::string_view message, LogFields fields = {}) const {
-    if (is_enabled(LogLevel::kWarn)) write_rate_limited(LogLevel::kWarn, message, fields);
+  void warn(std::string_view message, LogFields fields = {},
+            SourceLine source = SourceLine::current()) const {
+    if (is_enabled(LogLevel::kWarn)) write_rate_limited(LogLevel::kWarn, message, fields, source);
   }
-  void error(std::string_view message, LogFields fields = {}) const {
-    if (is_enabled(LogLevel::kError)) write_rate_limited(LogLevel::kError, message, fields);
+  void error(std::string_view message, LogFields fields = {},
+             SourceLine source = SourceLine::current()) const {
+    if (is_enabled(LogLevel::kError)) write_rate_limited(LogLevel::kError, message, fields, source);
   }
 
  private:
@@ -182,13 +199,14 @@ class Logger {
   };
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
-  void write_rate_limited(LogLevel level, std::string_view message, LogFields fields) const {
+  void write_rate_limited(LogLevel level, std::string_view message, LogFields fields,
+                          SourceLine source) const {
     if (!shared_state_->is_rate_limit_enabled || passes_rate_limit(level, message)) {
-      write_line(level, component_, message, fields);
+      write_line(level, component_, message, fields, source);
     }
   }
   void write_line(LogLevel level, LogComponent component, std::string_view message,
-                  LogFields fields) const;
+                  LogFields fields, SourceLine source) const;
   // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
   // many lines had the same message in the current second.
   [[nodiscard]] bool passes_rate_limit(LogLevel level, std::string_view message) const;
@@ -341,7 +359,7 @@ inline void append_text_line_start(std::string& out, std::chrono::system_clock::
 }
 
 inline void append_json_line_start(std::string& out, std::chrono::system_clock::time_point time,
-                                   LogLevel level, LogComponent component,
+                                   LogLevel level, LogComponent component, SourceLine source,
                                    std::string_view message) {
   out += "{\"time\":\"";
   append_timestamp(out, time);
@@ -351,6 +369,14 @@ inline void append_json_line_start(std::string& out, std::chrono::system_clock::
   out += kLogComponentNames.at(static_cast<std::size_t>(component));
   out += "\",\"thread\":";
   append_json_string(out, this_thread_name());
+  constexpr std::string_view kHeaderFolder = "include/";
+  const std::string_view file = source.file;
+  const std::size_t folder_at = file.rfind(kHeaderFolder);
+  out += ",\"file\":";
+  append_json_string(out, folder_at == std::string_view::npos
+                              ? file
+                              : file.substr(folder_at + kHeaderFolder.size()));
+  out += ",\"line\":" + std::to_string(source.line);
   out += ",\"message\":";
   append_json_string(out, message);
 }
@@ -381,7 +407,7 @@ inline void Logger::report_suppressed_lines() const {
   for (const auto& [message, counter] : previous_counters) {
     if (counter.suppressed_count == 0) continue;
     write_line(counter.level, counter.component, "repeated lines were left out",
-               {{"event", message}, {"lines", counter.suppressed_count}});
+               {{"event", message}, {"lines", counter.suppressed_count}}, SourceLine::current());
   }
 }
 
@@ -404,13 +430,13 @@ inline bool Logger::passes_rate_limit(LogLevel level, std::string_view message) 
 }
 
 inline void Logger::write_line(LogLevel level, LogComponent component, std::string_view message,
-                               LogFields fields) const {
+                               LogFields fields, SourceLine source) const {
   const auto now = std::chrono::system_clock::now();
   const bool is_json = format_ == LogFormat::kJson;
   std::string line;
   line.reserve(128);
   if (is_json) {
-    log_detail::append_json_line_start(line, now, level, component, message);
+    log_detail::append_json_line_start(line, now, level, component, source, message);
   } else {
     log_detail::append_text_line_start(line, now, level, message);
   }

@@ -847,7 +847,7 @@ class BackgroundSave {
       status_.last_saved_at_secs = environment_.clock.wall_clock_ms() / 1000;
     } else {
       environment_.logger.error("BGSAVE failed",
-                                {{"file", environment_.path}, {"reason", status_.last_error}});
+                                {{"path", environment_.path}, {"reason", status_.last_error}});
     }
   }
 

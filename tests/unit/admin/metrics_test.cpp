@@ -91,8 +91,8 @@ TEST_CASE("each metric has the labels that dashboards expect", "[admin]") {
         "raft_is_leader{node_id=\"7\",raft_group=\"0\"}", "storage_db_size_bytes{node_id=\"7\"}",
         "storage_num_keys{node_id=\"7\",shard=\"1\"}", "storage_snapshot_duration_seconds_count",
         "requests_total{node_id=\"7\",command=\"get\",status=\"error\"}",
-        "request_duration_seconds_sum{node_id=\"7\",command=\"get\"}", "requests_in_flight",
-        "cluster_nodes_healthy", "cluster_shards_healthy"}) {
+        "request_duration_seconds_sum{node_id=\"7\",command=\"get\"}",
+        "requests_in_flight{node_id=\"7\"}", "cluster_nodes_healthy", "cluster_shards_healthy"}) {
     INFO(name);
     CHECK(found.contains(name));
   }

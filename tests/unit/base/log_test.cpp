@@ -62,7 +62,7 @@ std::string as_json(std::string_view message, LogFields fields = {}) {
   const std::string origin = R"("target":"server","thread":")" + this_thread_name() + "\",";
   const std::size_t at = rest.find(origin);
   REQUIRE(at != std::string::npos);
-  return rest.erase(at, origin.size());
+  return rest.erase(at, rest.find("\"message\"") - at);
 }
 
 std::string timestamp(std::chrono::milliseconds since_1970) {
@@ -156,14 +156,16 @@ TEST_CASE("JSON names the part and the thread, and each part has its own level")
   log.set_levels(levels);
   log.info("no");
   log.for_component(LogComponent::kNode).info("no");
+  const std::string line = std::to_string(__LINE__ + 3);
   std::thread([&] {
     name_this_thread("seshat-peers");
     peer.debug("yes");
   }).join();
   REQUIRE(lines.all().size() == 1);
   CHECK_THAT(lines.all().front(),
-             EndsWith(R"("level":"debug","target":"peer","thread":"seshat-peers","message":"yes"})"
-                      "\n"));
+             EndsWith(R"("level":"debug","target":"peer","thread":"seshat-peers","file":")" __FILE__
+                      R"(","line":)" +
+                      line + ",\"message\":\"yes\"}\n"));
 }
 
 TEST_CASE("repeated lines are left out and counted, by message") {
