@@ -25,6 +25,7 @@
 #include "seshat/base/log_queue.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/base/signals.hpp"
+#include "seshat/base/systemd.hpp"
 #include "seshat/cli.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
@@ -87,6 +88,7 @@ int serve(const seshat::Settings& settings, const seshat::SettingsLoader& reload
   const seshat::Logger logger(loaded.config.log.level, loaded.config.log.format, queue.sink());
   logger.set_levels(seshat::log_levels(loaded.config));
   logger.enable_rate_limit();
+  if (seshat::systemd::is_stderr_journal()) logger.enable_priority_prefix();
   for (const seshat::ConfigDiagnostic& warning : loaded.warnings) logger.warn(warning.text());
   auto server = seshat::open_server(loaded.config, settings.credentials, logger, reload);
   if (!server) {

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from nodes import Node
 from ports import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -42,6 +43,15 @@ def need(*programs):
 
 def unit_of(prefix):
     return (prefix / "lib/systemd/system/seshat.service").read_text()
+
+
+@pytest.mark.parametrize("is_journal", [True, False])
+def test_only_the_journal_gets_priorities(folder, is_journal):
+    node = Node(1, folder, data="node-1.log/data")
+    with open(node.log, "wb") as log:
+        stream = (node.log if is_journal else folder).stat()
+        subprocess.run(node.command, stderr=log, env={**os.environ, "JOURNAL_STREAM": f"{stream.st_dev}:{stream.st_ino}"}, check=False)
+    assert re.search(rf"^{'<3>' * is_journal}\d\S+ ERROR could not start", node.log.read_text(), re.M)
 
 
 def test_unit_starts_a_node(prefix, folder):

@@ -146,6 +146,9 @@ class Logger {
   // Limits each message to kMaxRepeatsPerSecond lines per second. Lines count as repeats even if
   // their fields differ. This affects every copy of this logger.
   void enable_rate_limit() const { shared_state_->is_rate_limit_enabled = true; }
+  // Begins each line with its syslog priority, such as "<4>" (sd-daemon(3)). This affects every
+  // copy of this logger.
+  void enable_priority_prefix() const { shared_state_->has_priority_prefix = true; }
   // Logs how many lines the rate limit suppressed in earlier seconds. Call this function
   // periodically; without it, the count appears only when the next line is logged.
   void report_suppressed_lines() const;
@@ -192,6 +195,7 @@ class Logger {
   struct SharedState {
     std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
     std::atomic<bool> is_rate_limit_enabled = false;
+    std::atomic<bool> has_priority_prefix = false;
     std::mutex mutex;                 // guards the members below
     std::int64_t current_second = 0;  // the current second of the steady clock
     // The counts for `current_second`, keyed by message.
@@ -435,6 +439,8 @@ inline void Logger::write_line(LogLevel level, LogComponent component, std::stri
   const bool is_json = format_ == LogFormat::kJson;
   std::string line;
   line.reserve(128);
+  if (shared_state_->has_priority_prefix)
+    line += std::array{"<7>", "<6>", "<4>", "<3>"}.at(static_cast<std::size_t>(level));
   if (is_json) {
     log_detail::append_json_line_start(line, now, level, component, source, message);
   } else {

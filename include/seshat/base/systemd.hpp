@@ -23,6 +23,7 @@
 
 #if __has_include(<sys/un.h>)
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/un.h>
 #include <unistd.h>
@@ -82,6 +83,18 @@ inline void notify_reloading() {
 }
 
 inline void notify_stopping() { (void)notify("STOPPING=1"); }
+
+// Returns whether stderr leads to the journal; see JOURNAL_STREAM in systemd.exec(5).
+[[nodiscard]] inline bool is_stderr_journal() {
+#if __has_include(<sys/un.h>)
+  const char* stream = std::getenv("JOURNAL_STREAM");
+  struct stat status{};
+  return stream != nullptr && ::fstat(STDERR_FILENO, &status) == 0 &&
+         stream == std::to_string(status.st_dev) + ":" + std::to_string(status.st_ino);
+#else
+  return false;
+#endif
+}
 
 }  // namespace seshat::systemd
 
