@@ -16,9 +16,11 @@
 #include <cstdint>
 #include <cstdio>
 #include <cstdlib>
+#include <exception>
 #include <iostream>
 #include <optional>
 #include <string>
+#include <system_error>
 #include <vector>
 
 #include "seshat/base/log.hpp"
@@ -75,6 +77,27 @@ int check_config(const seshat::ConfigLoadResult& loaded) {
   return 0;
 }
 
+// Makes the process end with an explanation if Seshat or RocksDB can't start a thread.
+void explain_failed_thread_starts() {
+  static const std::terminate_handler previous_handler = std::get_terminate();
+  std::set_terminate([] {
+    try {
+      if (std::current_exception()) throw;
+    } catch (const std::system_error& error) {
+      if (error.code() != std::errc::resource_unavailable_try_again) previous_handler();
+      std::fputs(
+          "seshat: could not start a thread. A node needs about 50, and more with many cores, "
+          "shards or SQL. "
+          "Raise `ulimit -u`, TasksMax, or the container's limit on processes\n",
+          stderr);
+      std::_Exit(1);
+    } catch (...) {
+      previous_handler();
+    }
+    previous_handler();
+  });
+}
+
 // With this much memory, malloc may keep freed memory in several heaps.
 constexpr std::uint64_t kSeveralArenasFromMb = 2048;
 
@@ -82,6 +105,7 @@ constexpr std::uint64_t kSeveralArenasFromMb = 2048;
 int serve(const seshat::Settings& settings, const seshat::SettingsLoader& reload) {
   const seshat::ConfigLoadResult& loaded = settings.config_result;
   if (loaded.config.storage.memory_mb < kSeveralArenasFromMb) seshat::limit_malloc_arenas();
+  explain_failed_thread_starts();
   const seshat::LogQueue queue(loaded.config.log.format);
   queue.install_crash_flush_handler();
   seshat::make_stderr_nonblocking();

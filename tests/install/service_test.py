@@ -54,6 +54,14 @@ def test_only_the_journal_gets_priorities(folder, is_journal):
     assert re.search(rf"^{'<3>' * is_journal}\d\S+ ERROR could not start", node.log.read_text(), re.M)
 
 
+def test_a_node_without_enough_threads_says_so(folder):
+    node = Node(1, folder)
+    # The limit does not hold for root. Root's right to use all files stays.
+    as_user = ["setpriv", "--reuid=61234", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"] * (os.geteuid() == 0)
+    ended = subprocess.run([*as_user, "prlimit", "--nproc=10", *node.command], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert ended.returncode == 1 and "could not start a thread" in ended.stderr, ended.stderr
+
+
 def test_unit_starts_a_node(prefix, folder):
     """Runs the command of the unit, and is systemd for it."""
     command = re.search(r"^ExecStart=(.*)$", unit_of(prefix), re.M).group(1)
