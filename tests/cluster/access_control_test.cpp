@@ -213,6 +213,27 @@ TEST_CASE("a client that waits for the end of CLIENT PAUSE is not idle", "[waits
   CHECK(client.ask("GET", "first") == "1");
 }
 
+TEST_CASE("CLIENT LIST shows an open transaction, and a client that does not read") {
+  const Cluster cluster({.nodes = 1});
+  Client observer = client_of(cluster);
+  await_leader(observer);
+  Client client = client_of(cluster);
+  const std::string id = client.ask("CLIENT", "ID").substr(1);
+  const auto field = [&](const std::string& name) {
+    const std::string line = observer.ask("CLIENT", "LIST", "ID", id);
+    return line.substr(line.find(" " + name + "=") + name.size() + 2);
+  };
+  REQUIRE(client.ask("MULTI") == "+OK");
+  REQUIRE(client.ask("SET", "k", std::string(60'000, 'v')) == "+QUEUED");
+  CHECK_THAT(field("flags"), StartsWith("x "));
+  CHECK(std::stoi(field("multi")) == 1);
+  CHECK(std::stoi(field("tot-mem")) > 60'000);
+  CHECK(eventually([&] { return std::stoi(field("omem")) == 0; }));
+  client.send({"EXEC"});
+  for (int i = 0; i < 400; ++i) client.send({"GET", "k"});
+  CHECK(eventually([&] { return std::stoi(field("omem")) > 1'000'000; }));
+}
+
 TEST_CASE("CLIENT KILL closes other connections immediately, and its own after the reply") {
   const Cluster cluster({.nodes = 1, .settings = {{"node.threads", threads()}}});
   Client killer = client_of(cluster);

@@ -126,6 +126,7 @@ class Connection {
     return reply_queue_.memory_bytes() + session_.transaction.memory_bytes() +
            session_.subscriber.memory_bytes() + session_.tracking.memory_bytes;
   }
+  void set_buffer_sizes(const Session::BufferSizes& sizes) { session_.buffer_sizes = sizes; }
   void free_spare_memory() { reply_queue_.free_spare_memory(); }
 
   // ---- State

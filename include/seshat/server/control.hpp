@@ -96,6 +96,11 @@ struct Session {
   Subscriber subscriber;            // the client's Pub/Sub subscriptions
   bool can_subscribe = true;        // false for in-process clients, which can't receive messages
   ClientTracking tracking;          // state of CLIENT TRACKING
+  struct BufferSizes {
+    std::size_t input_bytes = 0;
+    std::size_t unsent_bytes = 0;
+    std::size_t total_bytes = 0;  // what counts against maxmemory-clients
+  } buffer_sizes;                 // for CLIENT LIST
 
   // Returns whether `command` must be queued until EXEC. After MULTI, this is true of most
   // commands.

@@ -40,6 +40,7 @@ inline std::string format_client_flags(const Session& session) {
   const ClientTracking& tracking = session.tracking;
   const std::string flags = std::string(session.is_monitor ? "O" : "") +
                             (session.subscriber.has_subscriptions() ? "P" : "") +
+                            (session.transaction.is_in_multi() ? "x" : "") +
                             (tracking.is_on() ? "t" : "") +
                             (tracking.is_redirect_broken ? "R" : "") +
                             (tracking.mode == ClientTracking::Mode::kBroadcast ? "B" : "") +
@@ -52,6 +53,7 @@ inline std::string format_client_flags(const Session& session) {
 }  // namespace detail
 
 // Returns the session's line in CLIENT LIST. Redis fields that have no meaning here are 0.
+// qbuf includes the free part of the input buffer.
 inline std::string format_client_list_line(const Session& session, std::uint64_t now_ms) {
   const auto format_secs_since = [&](std::uint64_t start_ms) {
     return std::to_string((now_ms - std::min(start_ms, now_ms)) / 1000);
@@ -59,6 +61,7 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
   const auto format_subscription_count = [&](SubscriptionKind kind) {
     return std::to_string(session.subscriber.subscription_count(kind));
   };
+  const TransactionQueue& transaction = session.transaction;
   return "id=" + std::to_string(session.id) + " addr=" + session.address +
          " laddr=" + session.local_address + " name=" + session.name +
          " age=" + format_secs_since(session.connected_at_ms) +
@@ -67,9 +70,14 @@ inline std::string format_client_list_line(const Session& session, std::uint64_t
          " db=" + std::to_string(session.database) +
          " sub=" + format_subscription_count(SubscriptionKind::kChannel) +
          " psub=" + format_subscription_count(SubscriptionKind::kPattern) +
-         " ssub=" + format_subscription_count(SubscriptionKind::kShardChannel) +
-         " multi=-1 watch=" + std::to_string(session.transaction.watched_keys().size()) +
-         " qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0" +
+         " ssub=" + format_subscription_count(SubscriptionKind::kShardChannel) + " multi=" +
+         (transaction.is_in_multi() ? std::to_string(transaction.commands().size()) : "-1") +
+         " watch=" + std::to_string(transaction.watched_keys().size()) +
+         " qbuf=" + std::to_string(session.buffer_sizes.input_bytes) +
+         " qbuf-free=0 argv-mem=0 multi-mem=" +
+         std::to_string(transaction.queued_commands_bytes()) +
+         " rbs=0 rbp=0 obl=0 oll=0 omem=" + std::to_string(session.buffer_sizes.unsent_bytes) +
+         " tot-mem=" + std::to_string(session.buffer_sizes.total_bytes) +
          " events=r cmd=" + std::string(session.last_command_name) + " user=" + session.user +
          " redir=" + std::to_string(redirect_id_for_reply(session.tracking)) +
          " resp=" + (session.protocol == resp::Protocol::kResp3 ? "3" : "2") +
