@@ -58,6 +58,10 @@ struct Limits {
   // instruction.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
   bool has_strict_pipeline_order = false;  // see client.pipeline_order
+
+  [[nodiscard]] std::uint32_t extra_database_count() const {
+    return database_count - std::min(database_count, kStandardDatabaseCount);
+  }
 };
 
 // Returns the read-only variant of a write command, such as SORT_RO for SORT. Returns nullptr if
@@ -498,6 +502,7 @@ inline Operation operation_of(const Command& command, Args args, const Limits& l
   operation.type = OperationType::kCommand;
   operation.max_value_size_bytes = limits.max_value_size_bytes;
   operation.database = database;
+  operation.extra_database_count = limits.extra_database_count();
   operation.arguments.assign(args.begin(), args.end());
   return operation;
 }
@@ -570,7 +575,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
                    to_apply.max_value_size_bytes,
                    reply,
                    keyspace.selected_database(),
-                   kStandardDatabaseCount,
+                   to_apply.database_count,
                    &to_apply};
     call.is_blocking_retry = to_apply.is_blocking_retry;
     command->write(call);

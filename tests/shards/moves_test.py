@@ -348,3 +348,17 @@ def test_the_replicas_of_a_dead_node_are_replaced(start_cluster):
     assert time.monotonic() - began > 2
     cluster.await_even_replicas(3)
     same(Client(cluster.nodes[1])("MGET", "alice", "bob", "x"), [b"1", b"2", b"3"])
+
+
+def test_keys_move_between_all_databases_after_a_reshard_to_one(start_cluster):
+    cluster = start_cluster(2, 1, ["--client.databases=40"])
+    client = Client(ready(cluster))
+    cluster.await_newest_version()
+    cluster.reshard(1)
+    client("MSET", "a", 1, "b", 2, "c", 3)
+    assert client("MOVE", "a", 20) == client("EVAL", "return redis.call('MOVE', 'b', 20)", 0) == 1
+    for command in ["MULTI"], ["MOVE", "c", 40], ["COPY", "c", "c", "DB", 20], ["SWAPDB", 20, 39]:
+        client(*command)
+    assert client.call("EXEC")[1] == [("-", b"ERR DB index is out of range"), (":", 1), OK]
+    client("SELECT", 39)
+    assert client("MGET", "a", "b", "c") == [b"1", b"2", b"3"]

@@ -338,6 +338,8 @@ struct Operation {
   Index first_attempt_index = {};  // with kLarge: the entry that has run out of steps; 0: unknown
   WriteOrigin origin = {};
   std::vector<std::string_view> carried_reads = {};  // see kv/carried_reads.hpp
+  // How many databases after the first 16 MOVE, SWAPDB and COPY may name.
+  std::uint32_t extra_database_count = 0;
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

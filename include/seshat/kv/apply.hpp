@@ -36,6 +36,7 @@ struct CommandToApply {
   std::uint64_t max_memory_bytes = 0;  // the script's memory limit, as in Operation
   KeyScope scope = {};                 // the keys that the script may use
   DiskSpaceState disk_state = {};      // decides whether the script may add data
+  std::uint32_t database_count = kStandardDatabaseCount;  // for MOVE, SWAPDB and COPY
 };
 
 namespace kv {

@@ -407,6 +407,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       WriteCall validation_call{nullptr, command->name,
                                 args,    script_invocation_.max_value_size_bytes,
                                 writer,  script_invocation_.keyspace.selected_database()};
+      validation_call.database_count = script_invocation_.database_count;
       validation_call.command_to_apply = &script_invocation_;
       command->write(validation_call);
       if (!reply.empty()) return true;
@@ -419,9 +420,11 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     }
     may_use_disk_reserve_ = may_use_disk_reserve_ || command->is_write();
     const Keyspace& keyspace = script_invocation_.keyspace;
-    (void)kv::apply_command({script_invocation_.keyspace, args,
-                             script_invocation_.max_value_size_bytes, reply, &per_command_budget_,
-                             true, script_invocation_.max_key_size_bytes, protocol});
+    CommandToApply to_apply{
+        script_invocation_.keyspace, args, script_invocation_.max_value_size_bytes, reply,
+        &per_command_budget_,        true, script_invocation_.max_key_size_bytes,   protocol};
+    to_apply.database_count = script_invocation_.database_count;
+    (void)kv::apply_command(to_apply);
     return !keyspace.failed() && !keyspace.is_over_budget() && is_within_memory_limit();
   }
   [[nodiscard]] std::uint32_t selected_database() const override {

@@ -693,7 +693,9 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
                          context.operation.max_memory_bytes,
                          key_scope_of_command(context.operation.scope,
                                               context.keyspace.selected_database(), args),
-                         context.operation.disk_state});
+                         context.operation.disk_state,
+                         std::min(kMaxDatabases, kStandardDatabaseCount +
+                                                     context.operation.extra_database_count)});
   if (is_known_command) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

@@ -216,6 +216,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
                                  : routing_table_.key_scope_in_database(0);
     }
     operation.max_value_size_bytes = limits_.max_value_size_bytes;
+    operation.extra_database_count = limits_.extra_database_count();
     operation.routing_epoch = routing_table_.routing_epoch();
     operation.may_wait_for_locks = !routing_table_.is_unsharded_cluster();
     operation.arguments.assign(arguments.begin(), arguments.end());

@@ -60,7 +60,9 @@ inline std::string validate_or_run_batch(WriteCall& call,
       return "a batch may change only its own database";
     if (call.is_validation_only()) continue;
     call.keyspace->select(database);
-    (void)kv::apply_command({*call.keyspace, args, call.max_value_size_bytes, reply});
+    CommandToApply to_apply{*call.keyspace, args, call.max_value_size_bytes, reply};
+    to_apply.database_count = call.database_count;
+    (void)kv::apply_command(to_apply);
     if (call.keyspace->is_over_budget() || call.keyspace->failed()) break;
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).

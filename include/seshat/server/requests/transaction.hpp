@@ -330,6 +330,7 @@ class TransactionExecutor {
     Operation operation;
     operation.type = has_scripts ? OperationType::kScripts : OperationType::kTransaction;
     operation.max_value_size_bytes = limits.max_value_size_bytes;
+    operation.extra_database_count = limits.extra_database_count();
     operation.max_transaction_size_bytes = std::min<std::uint64_t>(
         limits.max_transaction_size_bytes, requests_.host.max_reply_bytes());
     if (has_scripts) {
