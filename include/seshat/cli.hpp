@@ -590,6 +590,28 @@ inline std::string format_output(const Options& options, const resp::Value& repl
              : format_status_table(reply, options.shows_all_groups);
 }
 
+// Returns a line such as "releases: 1=1.2.0 2=1.1.0" with one field of SESHAT.STATUS for each node.
+// Returns "" if all nodes have the same value.
+inline std::string format_differences_line(const resp::Value& rows, std::string_view field,
+                                           std::string_view title) {
+  std::set<std::string> nodes;
+  std::set<std::string> values;
+  std::string line = std::string(title) + ":";
+  for (const resp::Value& row : rows.elements) {
+    const std::string node = field_as_text(row, "node");
+    const std::string value = field_as_text(row, field);
+    if (value.empty() || !nodes.insert(node).second) continue;
+    values.insert(value);
+    line += " " + node + "=" + value;
+  }
+  return values.size() > 1 ? escape_control_characters(line) + "\n" : "";
+}
+
+inline std::string fetch_cluster_version_line(Client& client) {
+  const std::string version = fetch_info_field(client, "raft", "raft_cluster_version");
+  return version.empty() ? "" : "cluster version: " + escape_control_characters(version) + "\n";
+}
+
 // Returns a line with the time and age of the last backup, or an empty string if there was none.
 inline std::string fetch_last_backup_line(Client& client) {
   const std::uint64_t last_backup_at_ms =
@@ -657,7 +679,10 @@ inline int run_trace(Options options, std::ostream& out, std::ostream& err) {
     if (options.subcommand->name == "shards" && !options.prints_json)
       out << fetch_reshard_progress_line(*client);
     if (options.subcommand->name == "status" && !options.prints_json)
-      out << detail::fetch_last_backup_line(*client);
+      out << detail::fetch_cluster_version_line(*client)
+          << detail::format_differences_line(outcome.reply, "version", "releases")
+          << detail::format_differences_line(outcome.reply, "leader-priority", "leader priorities")
+          << detail::fetch_last_backup_line(*client);
     return kDone;
   }
   return detail::report_failure(options, outcome, out, err);

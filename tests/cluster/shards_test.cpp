@@ -212,7 +212,7 @@ TEST_CASE("an operator moves one shard, and sees all of them", "[shards]") {
              ContainsSubstring("there is no shard 14"));
   CHECK_THAT(cluster.admin(1, {"shards"}).output,
              ContainsSubstring("15019-16383  12,24,36,...,1020"));
-  CHECK(std::ranges::count(cluster.admin(1, {"status"}).output, '\n') == 4);
+  CHECK(std::ranges::count(cluster.admin(1, {"status"}).output, '\n') == 5);
 }
 
 TEST_CASE("founders with different numbers of shards refuse each other", "[shards]") {

@@ -57,7 +57,7 @@ def start_node(reader, machine, settings):
 
 
 def wait_for_members(reader, machine, count):
-    reader.type("sudo seshat status", on=machine, prints=rf"\A.*\n( +\d .* active\n){{{count}}}\Z", repeat=True)
+    reader.type("sudo seshat status", on=machine, prints=rf"\A.*\n( +\d .* active\n){{{count}}}cluster version: .*\n\Z", repeat=True)
 
 
 def found_cluster(reader, founders, secret):

@@ -118,7 +118,7 @@ def found_cluster(reader, network, size):
 
 def wait_for(nodes):
     first, count = nodes[0], len(nodes)
-    first.type("seshat status --config", prints=rf"\A.*\n( +\d .* active\n){{{count}}}(last backup.*\n)?\Z", repeat=True)
+    first.type("seshat status --config", prints=rf"\A.*\n( +\d .* active\n){{{count}}}cluster version: .*\n(last backup.*\n)?\Z", repeat=True)
     replicas = ",".join([r"\d"] * min(count, 3))
     first.type("seshat shards", prints=rf"(^ +\d+ +\S+ +\S+ +\d +\d +{replicas} .*\n){{{SHARDS}}}", repeat=True)
     first.type("seshat sql status", prints=rf"(^ +\d +(primary|replica) .*\n){{{count}}}", repeat=True)

@@ -619,6 +619,19 @@ TEST_CASE("seshat status prints a row for each node, of the data group", "[cli]"
       "   3  10.0.0.3:6379  unknown      -       -        -    -    -         -         -  down\n");
 }
 
+TEST_CASE("seshat status shows releases and leader priorities that differ", "[cli]") {
+  Host host;
+  host.fixed_server.status = three_nodes();
+  for (const std::uint32_t i : {0U, 1U}) {
+    NodeStatus& status = *host.fixed_server.status.members[i].status;
+    status.version = "1." + std::to_string(i) + ".0";
+    status.leader_priority = 7 + i;
+  }
+  const FakeNode node([&](const Words& words) { return answer_of(host, words); });
+  CHECK_THAT(run_at(node, {"status"}).out,
+             EndsWith("\nreleases: 1=1.0.0 2=1.1.0\nleader priorities: 1=7 2=8\n"));
+}
+
 TEST_CASE("seshat status --all shows the system group too", "[cli]") {
   Host host;
   host.fixed_server.status = three_nodes();

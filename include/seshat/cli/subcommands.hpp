@@ -86,7 +86,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
          "LOG-SIZE describe its log, SNAPSHOT is the index of its newest snapshot. For nodes that\n"
          "are down, the last known values are shown. With many shards, each node has one line\n"
-         "with their sums, and LEADS is the number of shards that it leads."},
+         "with their sums, and LEADS is the number of shards that it leads. The nodes'\n"
+         "releases and leader priorities are shown if they differ."},
     {.name = "shards",
      .resp_command = "SESHAT.SHARDS",
      .summary = "list the shards with their leaders, sizes and load",

@@ -175,7 +175,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
   const auto value_if_reported = [&](auto get_field) {
     return status ? std::optional<std::uint64_t>(get_field(*status)) : std::nullopt;
   };
-  reply.map(16);
+  reply.map(17);
   reply.field("node", member.info.id.value);
   reply.field("address",
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
@@ -206,6 +206,9 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
   write_optional_number_field(reply, "heard-ms-ago",
                               member.status ? std::optional(member.status_age_ms) : std::nullopt);
   reply.field("kind", group_kind_name(routing, row.group));
+  const std::uint64_t priority = member.status ? member.status->leader_priority : 0;
+  write_optional_number_field(reply, "leader-priority",
+                              priority != 0 ? std::optional(priority) : std::nullopt);
 }
 
 }  // namespace detail
