@@ -16,8 +16,7 @@
 // read. A record with a newer version is refused with an explanation. A decoded std::string_view
 // refers to the input.
 //
-// Most describe() field lists are generated from proto/seshat.proto. If you add a field to a record
-// whose list is hand-written, add it to that list, too. tests/unit/format/wire_codec_test.cpp
+// The lists of fields are generated from proto/seshat.proto. tests/unit/format/wire_codec_test.cpp
 // compares the bytes with those of nanopb.
 //
 // Threads: any.
@@ -32,6 +31,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <type_traits>
 #include <utility>
 #include <vector>
 
@@ -141,15 +141,19 @@ struct LogEntryRow {
 
 void describe(auto& field, const LogEntryRow& row) {
   field.version(row.version);
-  field(2, row.first_entry.term);
-  field(3, row.first_entry.index);
-  field(4, row.first_entry.type);
-  if (row.first_entry.configuration) {
-    field(5, *row.first_entry.configuration);
-  } else if (row.first_entry.data) {
-    field(5, *row.first_entry.data);
-  }
-  field(6, row.following_entries);
+  const raft::Entry& entry = row.first_entry;
+  const auto write_with = [&]<class Data>(const Data& data) {
+    const struct {
+      Term term;
+      Index index;
+      raft::EntryType type;
+      const Data& data;
+      std::span<const raft::Entry> following_entries;
+    } fields{entry.term, entry.index, entry.type, data, row.following_entries};
+    proto::VersionedLogEntry::describe(field, fields);
+  };
+  if (entry.configuration) return write_with(*entry.configuration);
+  write_with(entry.data ? std::string_view(*entry.data) : std::string_view());
 }
 
 // Wraps a log entry in a LogEntryRow, so that the entry can be encoded as a list element.
@@ -284,29 +288,23 @@ void describe(auto& field, SameIgnoringConst<DatabaseStateWithIndex> auto& index
 }
 
 void describe(auto& field, const AppliedState& state) {
-  const bool has_configuration = state.configuration_index != Index{};
+  const bool stores_databases = must_store_database_states(state);
+  // Writes each field of the schema. It leaves out what the decoder can derive.
+  auto write_field = [&]<class T>(std::uint32_t number, const T& value, auto... /*max_elements*/) {
+    if constexpr (std::is_same_v<T, DatabaseStates>) {
+      if (!stores_databases) return;
+      value.for_each([&](std::uint32_t i, const DatabaseState& database) {
+        if (database != DatabaseState{DatabaseStates::initial_storage_number(i)})
+          field(number, DatabaseStateWithIndex{i, database});
+      });
+    } else if constexpr (std::is_same_v<T, raft::Configuration>) {
+      if (state.configuration_index != Index{}) field(number, value);
+    } else if (stores_databases || number != seshat_proto_AppliedState_next_storage_number_tag) {
+      field(number, value);
+    }
+  };
   field.version(record_format_version(state.cluster_version));
-  field(2, state.applied_index);
-  field(3, state.applied_term);
-  field(4, state.key_count);
-  field(5, state.time_ms);
-  field(6, state.configuration_index);
-  if (has_configuration) field(7, state.configuration);
-  field(8, state.expiring_key_count);
-  field(10, state.removal_tracking_start_index);
-  if (must_store_database_states(state)) {
-    state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
-      if (database != DatabaseState{DatabaseStates::initial_storage_number(i)})
-        field(11, DatabaseStateWithIndex{i, database});
-    });
-    field(12, state.next_storage_number);
-  }
-  field(13, state.last_key_creation_index);
-  field(14, state.creation_index_before_flush);
-  field(15, state.is_replica_dropped);
-  field(16, state.is_importing);
-  field(17, state.purged_row_count);
-  field(18, state.imported_database_plus_one);
+  proto::AppliedState::describe(write_field, state);
 }
 
 // The stored form of an AppliedState, in which the databases are a list.
