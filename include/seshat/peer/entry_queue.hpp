@@ -72,6 +72,8 @@ class AppendEntriesQueue {
     size_bytes_ -= front().size_bytes;
     PeerMessage message = std::move(queue_.front().message);
     queue_.pop_front();
+    raft::require(queue_.empty() == (size_bytes_ == 0),
+                  "a peer's queue has miscounted its entries");
     return message;
   }
   // Splits the first message if it exceeds `max_size_bytes`. A single entry is never split.
@@ -102,6 +104,7 @@ class AppendEntriesQueue {
   // `max_size_bytes`, but at least one. `remaining_part` must be larger than `max_size_bytes`.
   [[nodiscard]] static QueuedAppend split_off_first_entries(QueuedAppend& remaining_part,
                                                             std::size_t max_size_bytes) {
+    raft::require(remaining_part.size_bytes > max_size_bytes, "a message that fits is split");
     std::vector<raft::Entry> entries =
         std::exchange(remaining_part.append_entries_rpc().entries, {});
     QueuedAppend first_part{remaining_part.message, kMessageOverheadBytes};

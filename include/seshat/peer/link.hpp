@@ -743,6 +743,7 @@ inline void PeerLink::move_first_message_to_frame(NonRaftQueue& queue, Frame& fr
     frame.encoded.push_back(std::move(*message));
   if (auto* message = std::get_if<PubSubMessage>(&queued_message))
     frame.pubsub_messages.push_back(std::move(*message));
+  raft::require(size_bytes <= queue.size_bytes, "a peer's queue has miscounted its messages");
   queue.size_bytes -= size_bytes;
   queue.messages.pop_front();
 }

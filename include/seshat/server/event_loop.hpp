@@ -29,6 +29,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/mailbox.hpp"
+#include "seshat/format/raft_types.hpp"
 #include "seshat/server/socket_watch.hpp"
 
 namespace seshat {
@@ -146,7 +147,10 @@ class EventLoop {
   // run() returns.
   void set_socket_poller(const SocketPoller& poller) { socket_poller_ = &poller; }
   // Returns the value that Owner::read_clock_ms() had when this iteration began.
-  [[nodiscard]] std::uint64_t now_ms() const { return now_ms_; }
+  [[nodiscard]] std::uint64_t now_ms() const {
+    raft::require(is_in_iteration_ || !is_running_, "a handler runs without wrap_in_iteration()");
+    return now_ms_;
+  }
   // Returns the time left until `deadline_ms`, or 0 if it has passed.
   [[nodiscard]] std::chrono::milliseconds time_until(std::uint64_t deadline_ms) const {
     return std::chrono::milliseconds(deadline_ms - std::min(deadline_ms, now_ms_));
@@ -170,6 +174,7 @@ class EventLoop {
   }
   // Records the start time of an iteration. Any thread that holds the lock may call it.
   void record_iteration_start() {
+    raft::require(!std::exchange(is_in_iteration_, true), "iterations of the event loop overlap");
     iteration_began_at_ = Clock::now();
     now_ms_ = owner_.read_clock_ms();
   }
@@ -191,6 +196,7 @@ class EventLoop {
   }
   void report_iteration_end() {
     owner_.on_iteration_end(to_us(Clock::now() - iteration_began_at_));
+    is_in_iteration_ = false;
   }
 
   [[nodiscard]] bool is_idle() const { return tick_interval_ms_ > busy_tick_interval_ms_; }
@@ -217,6 +223,7 @@ class EventLoop {
   CombiningLock<> iteration_lock_;  // held by the thread that runs an iteration
   const SocketPoller* socket_poller_ = nullptr;
   bool is_loop_thread_iterating_ = false;
+  bool is_in_iteration_ = false;  // on any thread
   bool is_running_ = false;
   std::uint64_t now_ms_ = 0;
   Clock::time_point iteration_began_at_;

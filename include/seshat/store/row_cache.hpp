@@ -32,6 +32,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/format/raft_types.hpp"
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {
@@ -135,6 +136,8 @@ class CompactRowTable {
     --row_count_;
     size_bytes_ -= kRowOverheadBytes + row_allocation_bytes(key_of(row.get()), value_of(row.get()));
     row.reset();
+    raft::require(size_bytes_ >= row_count_ * kRowOverheadBytes,
+                  "the row cache has miscounted its memory");
   }
   // Doubles the size of the hash table, and reinserts all rows.
   void grow() {

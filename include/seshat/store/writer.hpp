@@ -307,6 +307,7 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
   }
   {
     const std::lock_guard lock(mutex_);
+    raft::require(group.is_flushing, "two flushes of a group overlap");
     group.is_flushing = false;
   }
   state_changed_.notify_all();

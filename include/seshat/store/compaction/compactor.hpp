@@ -80,6 +80,7 @@ class StoreCompactor {
   // all of RocksDB's background work, so RocksDB can't flush memtables afterwards.
   void cancel_and_join() {
     if (!thread_.joinable()) return;
+    raft::require(is_stopping_, "the compactor is joined before it is stopped");
     rocksdb::CancelAllBackgroundWork(&db(), false);
     thread_.join();
   }
