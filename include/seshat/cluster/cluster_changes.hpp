@@ -36,6 +36,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/membership.hpp"
 #include "seshat/cluster/placement.hpp"
 #include "seshat/cluster/replica.hpp"
@@ -65,7 +66,7 @@ class ClusterChangeCoordinator {
     bool auto_promote = true;
     // How long a request may wait for its reply. The timeout does not cancel a change that the
     // cluster has already recorded.
-    std::uint64_t reply_timeout_ms = 30'000;
+    std::uint64_t reply_timeout_ms = timeouts::kClusterChangeMs;
   };
 
   // Manages the members of `replicas`. `placement` may be null if all groups are on all nodes.

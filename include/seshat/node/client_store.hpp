@@ -85,8 +85,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
           shard_access_state->committed_transactions.empty())
         continue;
       const bool is_caught_up =
-          shard->raft().leader() != NodeId{} &&
-          shard->apply_lag_ms() < TransactionCoordinator::kTransactionTimeoutMs;
+          shard->raft().leader() != NodeId{} && shard->apply_lag_ms() < timeouts::kTransactionMs;
       shards_with_open_transactions.push_back(
           {shard->id(), shard_access_state, shard->raft().is_leader(), is_caught_up});
     }

@@ -29,6 +29,7 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/cluster_changes.hpp"
 #include "seshat/cluster/joining.hpp"
 #include "seshat/cluster/membership.hpp"
@@ -203,9 +204,6 @@ class ClusterMember final : public Group,
 
   static constexpr std::string_view kJoinFailedMessage =
       "stopping: this node can't join the cluster";
-  // Timeout for RPCs to other nodes: the timeout of ClusterChangeCoordinator plus a margin for the
-  // network.
-  static constexpr std::uint64_t kRpcTimeoutMs = 45'000;
 
   // What this node's handshake (Hello) says about its Raft logs and votes, over all groups.
   struct LogAndVoteSummary {
@@ -241,7 +239,7 @@ class ClusterMember final : public Group,
       environment_.post([on_rpc_reply, reply = *std::move(reply)] { on_rpc_reply(reply); });
     };
     if (network_ == nullptr) return post_reply(Error{"this node has no connection to other nodes"});
-    network_->send_rpc(dial_addr(node), request, kRpcTimeoutMs, post_reply);
+    network_->send_rpc(dial_addr(node), request, timeouts::kPeerCallMs, post_reply);
   }
 
   // Returns whether all local Raft logs are empty, and whether any replica has voted for another
@@ -549,7 +547,7 @@ inline void ClusterMember::join_cluster() {
   const ClusterJoiner::SendRpc send_rpc = [this](
                                               const std::string& addr, const CallRequest& request,
                                               std::function<void(Result<CallReply>)> on_rpc_reply) {
-    network_->send_rpc(addr, request, kRpcTimeoutMs,
+    network_->send_rpc(addr, request, timeouts::kPeerCallMs,
                        [this, on_rpc_reply = std::move(on_rpc_reply)](Result<CallReply> reply) {
                          environment_.post([this, on_rpc_reply, reply = std::move(reply)] {
                            // on_metadata_read() may have ended the join while this RPC was in
@@ -596,7 +594,7 @@ inline void ClusterMember::check_join_addr() {
       (was_cluster_recovered && !environment_.storage.identity().origin.has_join_address()))
     return;
   network_->send_rpc(config.cluster.join_addr, {id(), membership_.cluster_id(), {}, {}},
-                     kRpcTimeoutMs, [this](Result<CallReply> reply) {
+                     timeouts::kPeerCallMs, [this](Result<CallReply> reply) {
                        if (!reply || reply->status != CallStatus::kWrongCluster) return;
                        environment_.post([this] {
                          environment_.stop_on_fatal_error(

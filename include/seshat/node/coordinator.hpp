@@ -57,6 +57,7 @@
 #include <memory>
 #include <vector>
 
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/replicated_store.hpp"
@@ -68,9 +69,6 @@ namespace seshat {
 // Runs the two-phase commit of operations that span several shards.
 class TransactionCoordinator {
  public:
-  // How long a two-phase commit entry is retried, and how long a transaction may stay unfinished.
-  static constexpr std::uint64_t kTransactionTimeoutMs = 2'000;
-
   // A local shard replica that has unfinished multi-shard transactions.
   struct ShardWithOpenTransactions {
     GroupId id;
@@ -113,7 +111,7 @@ class TransactionCoordinator {
   }
 
   // Blocks writes to all shards until release_locks(). The locks expire after about
-  // kTransactionTimeoutMs. When `waiter` is notified of success, no other multi-shard transaction
+  // kTransactionMs. When `waiter` is notified of success, no other multi-shard transaction
   // is in flight.
   void block_all_writes(TransactionId id, Waiter& waiter) {
     const Operation empty_operation{.type = OperationType::kTransaction,
@@ -177,7 +175,7 @@ class TransactionCoordinator {
       if (operation.step_budget == StepBudget::kFull) return 0;  // before version 1.2
       if (operation.step_budget != StepBudget::kLarge)
         return encoded_operation.size() / kMinBytesPerMs;
-      return encoded_operation.size() / kMinBytesPerMs + kTransactionTimeoutMs +
+      return encoded_operation.size() / kMinBytesPerMs + timeouts::kTransactionMs +
              kSlowWriteTimeoutFactor * slow_write_duration_ms(operation.max_steps);
     }
     // Marks the attempt as ended, and returns its waiter. The caller must notify the waiter.
@@ -206,7 +204,7 @@ class TransactionCoordinator {
   // hung shard would keep the other shards locked.
   void lock_whole_shards(const AttemptPtr& attempt, std::uint64_t waited_ms) {
     attempt->operation_without_arguments.may_wait_for_locks = true;
-    attempt->lock_priority = waited_ms + kTransactionTimeoutMs;
+    attempt->lock_priority = waited_ms + timeouts::kTransactionMs;
     const auto pending_probe_count =
         std::make_shared<std::size_t>(attempt->split_operation.parts_by_shard().size());
     for (const auto& [shard, part] : attempt->split_operation.parts_by_shard()) {
@@ -421,13 +419,13 @@ class TransactionCoordinator {
         });
   }
 
-  // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionTimeoutMs.
+  // Proposes a two-phase commit entry to `shard`, and retries for up to kTransactionMs.
   // Calls `on_result` with the outcome, or with null if no attempt has succeeded.
   void propose_with_retries(
       GroupId shard, const CommitStep& step,
       const CallbackWaiters::OutcomeOrNullCallback& on_result = [](const Outcome*) {},
       std::uint64_t deadline_ms = 0) {
-    if (deadline_ms == 0) deadline_ms = clock_.now_ms() + kTransactionTimeoutMs;
+    if (deadline_ms == 0) deadline_ms = clock_.now_ms() + timeouts::kTransactionMs;
     if (store_.routing_table().find_group(shard) == nullptr)
       return on_result(nullptr);  // the shard map is stale
     // A shard that the cluster no longer uses has nothing to commit or unlock, so report success.
@@ -451,7 +449,7 @@ class TransactionCoordinator {
   }
 
   // Completes transactions that have been open in a local shard for too long. The
-  // shard's leader acts after kTransactionTimeoutMs. A caught-up follower waits 1.5 times as long.
+  // shard's leader acts after kTransactionMs. A caught-up follower waits 1.5 times as long.
   void resolve_stalled_transactions(const std::vector<ShardWithOpenTransactions>& shards) {
     const std::uint64_t now_ms = clock_.now_ms();
     const auto previous_timers = std::exchange(stall_timer_started_at_ms_, {});
@@ -461,11 +459,11 @@ class TransactionCoordinator {
         const std::uint64_t timer_started_at_ms =
             found == previous_timers.end() ? now_ms : found->second;
         const std::uint64_t deadline_ms =
-            timer_started_at_ms + kTransactionTimeoutMs + extra_timeout_ms;
+            timer_started_at_ms + timeouts::kTransactionMs + extra_timeout_ms;
         const bool has_timed_out =
             shard.is_leader
                 ? now_ms >= deadline_ms
-                : shard.is_caught_up && now_ms >= deadline_ms + kTransactionTimeoutMs / 2;
+                : shard.is_caught_up && now_ms >= deadline_ms + timeouts::kTransactionMs / 2;
         stall_timer_started_at_ms_[{shard.id, id}] = has_timed_out ? now_ms : timer_started_at_ms;
         return has_timed_out;
       };

@@ -14,6 +14,7 @@
 #include <string>
 #include <utility>
 
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/copies.hpp"
 #include "seshat/node/cluster_member.hpp"
 
@@ -35,10 +36,6 @@ class Handshakes {
   void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
 
  private:
-  // How long a connected member has to show that it still runs. It is less than the timeout of the
-  // handshake that waits.
-  static constexpr std::uint64_t kCopyCheckTimeoutMs = 3'000;
-
   // Returns whether the sender of `hello` is known to have old data.
   [[nodiscard]] bool is_outdated(const Hello& hello, const std::optional<Hello>& known) const;
   void answer(const Hello& hello, const SendReply& send_reply);
@@ -80,7 +77,7 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
   member_.network()->send_rpc(
       member_.dial_addr(hello.node_id),
       {member_.id(), membership_.cluster_id(), {}, {}, must_answer && !is_second},
-      kCopyCheckTimeoutMs, on_reply);
+      timeouts::kCopyCheckMs, on_reply);
 }
 
 inline bool Handshakes::is_outdated(const Hello& hello, const std::optional<Hello>& known) const {

@@ -11,7 +11,7 @@
 // it holds locks in a higher-numbered one.
 //
 // Slow writes (StepBudget::kLarge) also wait here, while the log has an unapplied one. A write that
-// has waited for kMaxWaitMs returns to its node, which sends it again only if its client still waits.
+// has waited for kLockWaitMs returns to its node, which sends it again only if its client still waits.
 //
 // Invariants: 1. Each Waiter is called once: by this queue, or by the Replica after the append.
 //             2. Only a leader has queued operations.
@@ -19,7 +19,7 @@
 // The queue only avoids retries, and is not needed for correctness. The state machine checks the
 // locks again when it applies an entry (kv/shards/access_state.hpp).
 //
-// Bounds:  at most kMaxQueuedOperations operations wait, each for at most kMaxWaitMs. An operation
+// Bounds:  at most kMaxQueuedOperations operations wait, each for at most kLockWaitMs. An operation
 //          that exceeds a limit gets the outcome kRetry.
 // Threads: the event loop only.
 #ifndef SESHAT_NODE_LOCK_QUEUE_HPP
@@ -31,6 +31,7 @@
 #include <string>
 #include <vector>
 
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/replica.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv/shards/read_write_sets.hpp"
@@ -81,7 +82,7 @@ class LockQueue {
         move_step.has_value(),
         operation.routing_epoch,
         &waiter,
-        clock_.now_ms() + kMaxWaitMs,
+        clock_.now_ms() + timeouts::kLockWaitMs,
         operation.step_budget == StepBudget::kLarge};
     const ShardAccessState::AccessDecision access_decision = check_key_access(queued, queue_.end());
     if (access_decision == ShardAccessState::AccessDecision::kAllowed)
@@ -124,8 +125,6 @@ class LockQueue {
 
  private:
   static constexpr std::size_t kMaxQueuedOperations = 512;
-  // How long an operation may wait for key locks before its outcome is kRetry.
-  static constexpr std::uint64_t kMaxWaitMs = 500;
 
   struct QueuedOperation {
     ReadWriteSet read_write_set;

@@ -11,7 +11,7 @@
 // Guarantees: `done` is called exactly once and on time, even if gRPC does not release the call or
 //             the GrpcNetwork is destroyed.
 // Limits:     a request has at most kMaxCallRequestSizeBytes. At most kMaxIncomingCalls incoming
-//             calls run at once, each for at most kMaxCallDurationMs.
+//             calls run at once, each for at most timeouts::kIncomingCallMs.
 // Threads:    see peer.hpp. Needs: peer/core.hpp; libgrpc++.
 #ifndef SESHAT_PEER_CALL_HPP
 #define SESHAT_PEER_CALL_HPP
@@ -144,7 +144,7 @@ class IncomingCall final : public ServerStreamReactor,
       has_request = has_request_;
     }
     const std::uint64_t timeout_ms =
-        has_request ? kMaxCallDurationMs : core_->options.handshake_timeout_ms;
+        has_request ? timeouts::kIncomingCallMs : core_->options.handshake_timeout_ms;
     if (core_->now_ms() - began_at_ms_ > timeout_ms) {
       end_with_error(has_request ? "this node has no answer yet" : "the request took too long",
                      grpc::StatusCode::DEADLINE_EXCEEDED);

@@ -35,6 +35,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread_pool.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
@@ -59,7 +60,6 @@ inline constexpr std::size_t kMaxCallRequestSizeBytes = 16 * 1024;
 // The size limit of a call's messages. The limit is large because a reply may contain the
 // membership record.
 inline constexpr std::size_t kMaxCallMessageBytes = 1 << 20;
-inline constexpr std::uint64_t kMaxCallDurationMs = 60'000;
 inline constexpr std::size_t kMaxIncomingSnapshots = 8;
 inline constexpr std::size_t kDiskThreadCount = 2;
 inline constexpr int kConnectTimeoutMs = 1500;  // for three round trips: TCP, TLS and HTTP/2

@@ -38,6 +38,7 @@
 #include <variant>
 
 #include "seshat/base/result.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/format/raft_types.hpp"
@@ -187,9 +188,10 @@ struct PeerStats {
 
 struct PeerOptions {
   NodeId self;
-  std::string listen_addr;                    // host:port
-  std::map<NodeId, std::string> peer_addrs;   // the peers to dial at first, and their addresses
-  std::uint64_t handshake_timeout_ms = 5000;  // also for snapshot offers and RPC requests
+  std::string listen_addr;                   // host:port
+  std::map<NodeId, std::string> peer_addrs;  // the peers to dial at first, and their addresses
+  // It also limits snapshot offers and RPC requests.
+  std::uint64_t handshake_timeout_ms = timeouts::kPeerHandshakeMs;
   // A stream that is silent for this long counts as broken.
   std::uint64_t liveness_timeout_ms = 3000;
   PeerQueueLimits limits;  // limits of each peer's send queue

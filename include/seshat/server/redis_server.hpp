@@ -43,6 +43,7 @@
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/systemd.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
@@ -99,8 +100,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void stop() override;
 
  private:
-  static constexpr std::uint64_t kShutdownTimeoutMs = 5000;
-  static constexpr std::uint64_t kFinalRepliesGracePeriodMs = 500;  // part of kShutdownTimeoutMs
+  static constexpr std::uint64_t kFinalRepliesGracePeriodMs = 500;  // part of the shutdown
   static constexpr std::uint64_t kNotReadyLogIntervalMs = 1000;
 
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
@@ -665,7 +665,7 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
 // matters: a request may need further log entries, which a stopping node refuses.
 inline void RedisServer::stop() {
   loop_.post([this] {
-    in_process_deadline_ms_ = read_clock_ms() + kShutdownTimeoutMs;
+    in_process_deadline_ms_ = read_clock_ms() + timeouts::kShutdownMs;
     clients_->stop_blocking();
     flush();
     shut_down_after_in_process_requests();
@@ -688,7 +688,7 @@ inline void RedisServer::begin_shutdown() {
   if (settings_reloader_) systemd::notify_stopping();
   is_shutting_down = true;
   if (metrics_and_event_publisher_) metrics_and_event_publisher_->write_stop_event();
-  shutdown_deadline_ms_ = read_clock_ms() + kShutdownTimeoutMs;
+  shutdown_deadline_ms_ = read_clock_ms() + timeouts::kShutdownMs;
   asio::error_code ignored_error;
   for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
     // Accept the clients in the listen backlog. They are connected and may have sent a request.

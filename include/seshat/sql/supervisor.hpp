@@ -42,6 +42,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/sql/copy.hpp"
 #include "seshat/sql/group.hpp"
 #include "seshat/sql/postgres.hpp"
@@ -485,7 +486,6 @@ inline void PostgresSupervisor::handle_too_few_replicas() {
 }
 
 inline void PostgresSupervisor::maybe_begin_leader_transfer() {
-  constexpr std::uint64_t kCheckpointTimeoutMs = 12'000;
   const bool should_transfer_for_disk_space =
       group_view_.is_disk_low && node_reports_.majority_has_disk_space(group_view_);
   if (leadership_transfer_ || (!group_view_.transfer_target && !should_transfer_for_disk_space) ||
@@ -500,14 +500,11 @@ inline void PostgresSupervisor::maybe_begin_leader_transfer() {
     return;
   leadership_transfer_ =
       LeadershipTransfer{target, group_view_.term, LeadershipTransfer::Phase::kCheckpoint,
-                         now_ms_ + kCheckpointTimeoutMs};
+                         now_ms_ + timeouts::kSqlCheckpointMs};
 }
 
 // Advances the leadership transfer. Returns whether PostgreSQL must stay out of service.
 inline bool PostgresSupervisor::advance_leader_transfer() {
-  constexpr std::uint64_t kShutdownTimeoutMs = 8'000;
-  // How long to wait for the transfer's target to be elected.
-  constexpr std::uint64_t kElectionWaitMs = 2'000;
   auto& [target, term, phase, deadline_ms] = *leadership_transfer_;
   const bool is_past_deadline = now_ms_ >= deadline_ms;
   group_.request_leadership_transfer(target);
@@ -517,14 +514,14 @@ inline bool PostgresSupervisor::advance_leader_transfer() {
     postgres_state_ = LifecycleState::kShuttingDown;
     is_serving_as_primary_ = false;
     phase = LeadershipTransfer::Phase::kShutdown;
-    deadline_ms = now_ms_ + kShutdownTimeoutMs;
+    deadline_ms = now_ms_ + timeouts::kSqlShutdownMs;
     return true;
   }
   if (phase == LeadershipTransfer::Phase::kShutdown) {
     if (postgres_state_ == LifecycleState::kShuttingDown && !is_past_deadline) return true;
     stop_postgres();
     phase = LeadershipTransfer::Phase::kElection;
-    deadline_ms = now_ms_ + kElectionWaitMs;
+    deadline_ms = now_ms_ + timeouts::kSqlElectionMs;
   }
   if (phase == LeadershipTransfer::Phase::kElection && now_ms_ < deadline_ms)
     return try_transfer_leadership(target);

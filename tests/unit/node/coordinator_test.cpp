@@ -94,7 +94,7 @@ TEST_CASE_METHOD(Cluster, "no lock waits for an abandoned home", "[shards]") {
   store.abandon({4});
   for (int i = 0; i < 2; ++i) {
     coordinator.tick({{{2}, store.access_state({2}).current(), true, true}});
-    store.pass_ms(TransactionCoordinator::kTransactionTimeoutMs);
+    store.pass_ms(timeouts::kTransactionMs);
   }
   CHECK(store.number(2, "b") == 0);
 }

@@ -35,6 +35,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/base/thread_pool.hpp"
+#include "seshat/base/timeouts.hpp"
 #include "seshat/sql.hpp"
 #include "seshat/sql/postgres/archive.hpp"
 #include "seshat/sql/postgres/home.hpp"
@@ -252,8 +253,6 @@ inline Service::~Service() {
 //   the probes fail ──> new clients are refused, and open transactions finish ──> the primary moves
 inline bool Service::poll_shutdown_preparation() {
   constexpr std::uint64_t kProbeGraceMs = 1'000;  // for a load balancer to notice
-  constexpr std::uint64_t kDrainTimeoutMs = 10'000;
-  constexpr std::uint64_t kLeaderTransferTimeoutMs = 25'000;
   if (!is_preparing_to_stop_.exchange(true)) stop_began_at_ms_ = clock_.now_ms();
   if (leader_transfer_deadline_ms_ == 0) {
     const SharedStatus::StatusPtr status = shared_status_.current();
@@ -262,7 +261,7 @@ inline bool Service::poll_shutdown_preparation() {
         status->group_view.members.size() > 1)
       return false;
     refuses_clients_ = true;
-    if (!session_registry_.drain(Session::Drain::kOwnClients) && elapsed_ms < kDrainTimeoutMs)
+    if (!session_registry_.drain(Session::Drain::kOwnClients) && elapsed_ms < timeouts::kSqlDrainMs)
       return false;
     const auto can_become_leader = [&](NodeId voter) {
       return voter != status->group_view.self && status->report_of(voter).can_lead;
@@ -270,7 +269,7 @@ inline bool Service::poll_shutdown_preparation() {
     if (!status->group_view.wal_metadata.is_database_established ||
         std::ranges::none_of(status->group_view.voters, can_become_leader))
       return true;
-    leader_transfer_deadline_ms_ = clock_.now_ms() + kLeaderTransferTimeoutMs;
+    leader_transfer_deadline_ms_ = clock_.now_ms() + timeouts::kSqlTransferMs;
     environment_.group.request_leadership_transfer(NodeId{});
     on_view_changed();
   }
