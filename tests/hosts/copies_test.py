@@ -5,13 +5,21 @@ import signal
 
 import pytest
 import redis
-from nodes import SESHAT
+from nodes import SESHAT, newest_cluster_version
 from waiting import eventually
 
 from .cluster import FOUNDERS, SETTINGS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
 from .hosts import Host
 
 pytestmark = pytest.mark.waits
+
+
+def await_formed(nodes):
+    """Waits until each node has the record of all members. A founder is ready a moment earlier."""
+    newest = newest_cluster_version()
+    for node in await_ready(nodes):
+        assert eventually(lambda node=node: str(node.client().info("raft")["raft_cluster_version"]) == newest, 30, 0.1)
+    return nodes
 
 
 def copy_of(node, *flags, name=None):
@@ -33,7 +41,7 @@ def is_refused(node, reason):
 
 def test_copies_start_only_as_a_cluster_of_their_own(network):
     flags = ["--cluster.auto_join=true", "--shards=2"]
-    originals, copies = await_ready(start_three(network, *flags)), []
+    originals, copies = await_formed(start_three(network, *flags)), []
     for node in originals:  # each copy has a write more
         node.client().incr("count")
         copies.append(copy_of(node, FOUNDERS.replace(".test", ".staging"), *flags))
@@ -55,7 +63,7 @@ def test_copies_start_only_as_a_cluster_of_their_own(network):
 
 
 def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network):
-    original = await_ready(start_three(network))[2]
+    original = await_formed(start_three(network))[2]
     clone = copy_of(original, FOUNDERS)
     original.server.kill()
     assert is_refused(clone, f"leads to another machine ({original.host.ip})")
@@ -64,7 +72,7 @@ def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_dow
 
 
 def test_a_second_process_with_the_same_name_never_counts(network):
-    leader, follower, _ = leader_first(await_ready(start_three(network)))
+    leader, follower, _ = leader_first(await_formed(start_three(network)))
     twin = copy_of(follower, FOUNDERS, name=follower.host.name)  # its /etc/hosts gives it the name
     network.dns.names[follower.host.name] = follower.host.ip
     assert is_refused(twin, f"another process already runs as node {follower.id}")
@@ -76,7 +84,7 @@ def test_a_second_process_with_the_same_name_never_counts(network):
 
 
 def test_a_clone_that_claims_the_name_does_not_replace_an_original_that_is_down(network):
-    leader, follower, other = leader_first(await_ready(start_three(network)))
+    leader, follower, other = leader_first(await_formed(start_three(network)))
     twin = copy_of(follower, FOUNDERS, name=follower.host.name)
     network.dns.names[follower.host.name] = follower.host.ip
     write_bulk(leader, 50)
@@ -95,7 +103,7 @@ def test_a_clone_that_claims_the_name_does_not_replace_an_original_that_is_down(
 
 
 def test_a_node_that_has_lost_power_returns_at_a_new_ip_address(network):
-    first, second, third = await_ready(start_three(network))
+    first, second, third = await_formed(start_three(network))
     third.host.unplug()
     third.server.kill()
     third.host = Host(network, third.host.name)
@@ -105,7 +113,7 @@ def test_a_node_that_has_lost_power_returns_at_a_new_ip_address(network):
 
 
 def test_a_node_moves_with_one_command_and_its_old_directory_stays_out(network):
-    first, second, old = await_ready(start_three(network))
+    first, second, old = await_formed(start_three(network))
     first.client().set("key", 1)
     old.server.stop(signal.SIGTERM)
     moved = copy_of(old, "--advertise-addr=new.test:7379", name="new.test")
@@ -121,7 +129,7 @@ def test_a_node_moves_with_one_command_and_its_old_directory_stays_out(network):
 
 def set_back_leader(network, *flags):
     """Returns the only node that has the key `kept`, and the two others, which are down."""
-    leader, witness, absent = leader_first(await_ready(start_three(network, *flags)))
+    leader, witness, absent = leader_first(await_formed(start_three(network, *flags)))
     leader.client().set("early", 1)
     snapshot = copy_of(leader)
     absent.server.kill()
@@ -165,7 +173,7 @@ def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted
 
 
 def test_a_disk_from_when_a_node_was_alone_halts_only_that_node(network):
-    [first] = await_ready([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
     snapshot = copy_of(first)
     others = await_ready([Node(network, number, "--join=kv-1.test:7379", f"--advertise-addr=kv-{number}.test:7379").start() for number in (2, 3)])
     write_bulk(first, 50)
