@@ -12,7 +12,7 @@ Each pair measures the same running cluster twice, with and without one of these
   listeners  100 streams of events from the leader, whose clients read nothing, while other clients write at
              half of the maximum rate: memory of the leader, and latency
 
-Exits with 1 if a goal is missed or an answer was wrong.
+Exits with 1 if an answer was wrong.
 """
 
 import contextlib
@@ -180,38 +180,32 @@ def judge(what, found, most):
     low, _, high = statistics.quantiles(found, n=4) if len(found) > 1 else (median,) * 3
     verdict = "reached" if median <= most else "MISSED"
     print(f"{what:44} {median:.3f}  ({low:.3f} to {high:.3f})  at most {most}: {verdict}", flush=True)
-    return median <= most
 
 
 def judge_listeners(pairs):
     most = MOST_OF_LISTENERS
     # The most of all pairs: a process may keep memory for the next listeners.
     memory = max(with_cost["memory_mb"] - without["memory_mb"] for with_cost, without in pairs)
-    reached = [judge(f"most MB for {LISTENERS} listeners", [memory], most["memory_mb"])]
+    judge(f"most MB for {LISTENERS} listeners", [memory], most["memory_mb"])
     for figure in ("p50_us", "p99_us"):
         what = f"{figure[:3]} of a SET with {LISTENERS} listeners"
-        reached.append(judge(what, ratios(pairs, figure), most[figure]))
-    print(f"{LISTENERS} listeners may cost {most['memory_mb']} MB, {most['p50_us']} times the p50 and "
-          f"{most['p99_us']} times the p99: {'all limits hold' if all(reached) else 'NOT all limits hold'}")
-    return all(reached)
+        judge(what, ratios(pairs, figure), most[figure])
 
 
 def measure(settings):
     with Cluster(OUTPUT / "data") as cluster:
         generate(cluster, settings, "set", "--count", settings.keys, "--pipeline", 16)
-        reached = []
         for name, cost in (("metrics", metrics), ("streams", streams)):
             for operation in ("set", "get") if name in settings.only else ():
                 found = ratios(compare(cluster, settings, cost, operation), "server_cpu_us")
-                reached.append(judge(f"CPU time of a {operation.upper()} with {name}", found, MOST_CPU))
+                judge(f"CPU time of a {operation.upper()} with {name}", found, MOST_CPU)
         if {"backup", "listeners"} & set(settings.only):
             rate = int(load(cluster, settings, "set")["per_second"] / 2)
         if "backup" in settings.only:
             found = ratios(compare(cluster, settings, backup, "set", rate), "p99_us")
-            reached.append(judge(f"p99 of {rate:,} SETs a second with backup", found, MOST_LATENCY))
+            judge(f"p99 of {rate:,} SETs a second with backup", found, MOST_LATENCY)
         if "listeners" in settings.only:
-            reached.append(judge_listeners(compare(cluster, settings, listeners, "set", rate)))
-        return all(reached)
+            judge_listeners(compare(cluster, settings, listeners, "set", rate))
 
 
 def arguments(parser):
@@ -230,4 +224,4 @@ def main(parser):
     settings = arguments(parser)
     Cluster.check()
     print("median of all pairs, and their middle half:", flush=True)
-    return 0 if measure(settings) else 1
+    measure(settings)

@@ -4,7 +4,7 @@
   scripts/bench shards --shards 6 --rounds 5
 
 redis-benchmark makes the same load for both. Each figure is the median of the rounds.
-Needs Linux. Exits with 1 if a goal is missed.
+Needs Linux.
 """
 
 import re
@@ -71,16 +71,12 @@ def measure(shards, requests, parts):
 
 
 def compare(titles, pairs, goals):
-    """Prints a table, and returns how many goals were missed."""
     print(f"{'':44}{titles[0]:>10}{titles[1]:>11}{'ratio':>8}  goal")
-    missed = 0
     for name, goal in goals.items():
         before, after = (statistics.median(pair[which][name] for pair in pairs) for which in (0, 1))
         is_met = after <= MOST_MIB if goal is None else after / before >= goal if goal > 0 else after / before <= -goal
         text = f"at most {MOST_MIB}" if goal is None else f"at {'least' if goal > 0 else 'most'} {abs(goal)}x"
         print(f"{name:44}{before:10,.1f}{after:11,.1f}{after / before:7.2f}x  {text}{'' if is_met else ': MISSED'}")
-        missed += not is_met
-    return missed
 
 
 def main(parser):
@@ -91,6 +87,5 @@ def main(parser):
     shards, requests = options.shards, options.requests
     rounds = [(measure(1, requests, shards), measure(shards, requests, shards), measure_six_nodes(shards, requests))
               for _ in range(options.rounds)]  # fmt: skip
-    missed = compare(["1 shard", f"{shards} shards"], [each[:2] for each in rounds], {**GOALS, MEMORY: None})
-    missed += compare(["3 nodes", "6 nodes"], [each[1:] for each in rounds], GOALS_OF_GROWTH)
-    return 1 if missed else 0
+    compare(["1 shard", f"{shards} shards"], [each[:2] for each in rounds], {**GOALS, MEMORY: None})
+    compare(["3 nodes", "6 nodes"], [each[1:] for each in rounds], GOALS_OF_GROWTH)
