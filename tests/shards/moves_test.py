@@ -360,5 +360,14 @@ def test_keys_move_between_all_databases_after_a_reshard_to_one(start_cluster):
     for command in ["MULTI"], ["MOVE", "c", 40], ["COPY", "c", "c", "DB", 20], ["SWAPDB", 20, 39]:
         client(*command)
     assert client.call("EXEC")[1] == [("-", b"ERR DB index is out of range"), (":", 1), OK]
-    client("SELECT", 39)
-    assert client("MGET", "a", "b", "c") == [b"1", b"2", b"3"]
+    for command in ["SWAPDB", 0, 30], ["SWAPDB", 0, 30], ["SELECT", 30]:
+        client(*command)
+    assert client("GET", "c") is None
+    for shards in 1, 3:
+        cluster.reshard(shards)
+        cluster.nodes[1].seshat("compact").check_returncode()
+        cluster.nodes[1].kill()
+        cluster.nodes[1].start()
+        client = Client(ready(cluster))
+        client("SELECT", 39)
+        assert client("MGET", "a", "b", "c") == [b"1", b"2", b"3"]

@@ -269,21 +269,34 @@ class DatabaseStorageNumbers {
  private:
   [[nodiscard]] bool have_storage_numbers_changed(const DatabaseStates& databases) const {
     std::uint32_t changed_bits = 0;
+    std::uint32_t renumbered_count = 0;
     databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
       changed_bits |= storage_numbers_[i] ^ state.storage_number;
+      if (is_renumbered_extra_database(i, state.storage_number)) ++renumbered_count;
     });
-    return changed_bits != 0;
+    return changed_bits != 0 || renumbered_count != renumbered_count_;
+  }
+  [[nodiscard]] static bool is_renumbered_extra_database(std::uint32_t database,
+                                                         std::uint32_t number) {
+    return database >= kStandardDatabaseCount &&
+           number != DatabaseStates::initial_storage_number(database);
   }
   void set_storage_numbers(const DatabaseStates& databases) {
-    databases.for_each([&](std::uint32_t i, const DatabaseState& state) {
-      storage_numbers_[i] = state.storage_number;
-    });
+    renumbered_count_ = 0;
+    for (std::uint32_t i = 0; i < kMaxDatabases; ++i) {
+      const std::uint32_t number = databases.storage_number(i);
+      if (storage_numbers_[i] != number) storage_numbers_[i] = number;
+      if (is_renumbered_extra_database(i, number)) ++renumbered_count_;
+    }
   }
 
   // The seqlock counter for `storage_numbers_`. It is odd while the numbers are changing.
   std::atomic<std::uint64_t> seqlock_version_{0};
   // Maps a database index, as passed to SELECT, to the number that identifies the database on disk.
   std::array<std::atomic<std::uint32_t>, kMaxDatabases> storage_numbers_{};
+  // How many databases from 16 on lack their initial number. for_each() skips an empty one that has
+  // got that number back, so only this count shows the change.
+  std::uint32_t renumbered_count_ = 0;
 };
 
 }  // namespace seshat

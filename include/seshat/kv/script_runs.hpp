@@ -189,8 +189,8 @@ inline std::string validate_script_without_compiling(std::string_view body) {
 }
 
 // Replies to a script's SELECT. Returns the selected database, or nullopt after an error reply.
-// Scripts always see kStandardDatabaseCount databases, because a configured number could differ
-// between replicas. In a cluster with several shards, a script cannot switch databases.
+// It accepts kStandardDatabaseCount databases, whatever the node's settings are. In a cluster with
+// several shards, a script cannot switch databases.
 [[nodiscard]] inline std::optional<std::uint32_t> run_select(
     Args args, const ScriptPermissions* user_permissions, KeyScope scope,
     std::uint32_t current_database, resp::Writer& reply) {

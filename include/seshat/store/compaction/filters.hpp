@@ -224,7 +224,8 @@ class EmptiedDatabaseTracker {
     state.databases.for_each([&](std::uint32_t database_index, const DatabaseState& database) {
       storage_numbers_.live_numbers.push_back(database.storage_number);
       const std::uint32_t initial_number = DatabaseStates::initial_storage_number(database_index);
-      if (database_index >= kStandardDatabaseCount && database.storage_number != initial_number)
+      if (database_index >= kStandardDatabaseCount && database.storage_number != initial_number &&
+          !state.databases.find_by_storage_number(initial_number))
         storage_numbers_.dead_initial_numbers.push_back(initial_number);
     });
   }
