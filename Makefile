@@ -337,7 +337,7 @@ update = { mkdir -p $(@D); new=$@.$$$$; cat > $$new; if cmp -s $$new $@; then rm
 $(GEN)/unity/%.cpp: FORCE
 	@printf '#include "%s"\n' $(TESTS_$*:tests/%=%) | $(update)
 
-# See include/seshat/format/raft_types.hpp.
+# See docs/architecture.md, "The build".
 $(RAFT_TYPES): include/seshat/raft.hpp
 	@{ echo '#line 1 "$<"'; sed 's/.*SESHAT_RAFT_HPP//; /^#endif.*SESHAT_RAFT_TYPES/q' $<; echo '}'; } | $(update)
 

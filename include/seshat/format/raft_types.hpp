@@ -2,9 +2,7 @@
 // seshat/format/raft_types.hpp - the numbers, entries and messages of raft.hpp, for headers that
 // do not call the class Raft.
 //
-// raft.hpp has to stay one file, so that it can be copied. To shorten rebuilds, the Makefile
-// extracts the part of raft.hpp that defines these types. A change to the algorithm then recompiles
-// only the code that uses the class Raft. Other build systems include all of raft.hpp.
+// docs/architecture.md, "The build", says why the Makefile extracts them from raft.hpp.
 #ifndef SESHAT_FORMAT_RAFT_TYPES_HPP
 #define SESHAT_FORMAT_RAFT_TYPES_HPP
 

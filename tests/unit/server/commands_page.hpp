@@ -55,7 +55,7 @@ Fields expire by the leader's time, as keys do, and never return after a failove
 `BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP` and, for sorted sets, `BZPOPMIN`, `BZPOPMAX` and `BZMPOP` wait until
 there is an element, or until their timeout in seconds is over; 0 means forever. Of the clients of one node, the one
 that has waited longest gets the first element. Clients of the leader come before those of followers.
-[consistency.md](consistency.md#queues) says why, and what a client gets when the leader changes.
+[consistency.md](consistency.md#queues) says what a client gets when the leader changes.
 )";
   }
   if (group == "scripting") {
