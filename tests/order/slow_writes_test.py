@@ -118,14 +118,15 @@ def test_a_very_large_write_is_replicated_only_once(start_cluster, connect):
 
 
 def test_a_very_large_write_waits_outside_the_log_for_another_slow_write(start_cluster, connect):
-    node = start_cluster(1, flags=(*APPLICATIONS, "--limits.max_steps_per_write=100000000000")).leader()
+    """SCRIPT KILL leaves it alone, because it is no script."""
+    node = start_cluster(1, flags=(*APPLICATIONS, "--limits.max_steps_per_write=100000000000", "--limits.request_timeout_secs=3")).leader()
     client, worker, loader = (connect(node) for _ in range(3))
     client("SCRIPT", "LOAD", loop(0)[1])
     second_run = last_index(node) + 2
     worker.send(*loop(10**12))
     wait_until(lambda: last_index(node) == second_run, "the script runs again")
     loader.send("RPUSH", "list", *["x" * 250] * 40_000)
-    wait_until(lambda: script_kill(client) == "OK", "SCRIPT KILL drops the waiting write")
-    with pytest.raises(ErrorReply, match="killed"):
+    wait_until(lambda: script_kill(client) and loader.has_reply(), "the write stops waiting")
+    with pytest.raises(ErrorReply, match="other slow writes"):
         loader.result()
     assert last_index(node) == second_run

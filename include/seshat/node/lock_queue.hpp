@@ -54,14 +54,15 @@ class LockQueue {
     return queue_.empty() && unapplied_lock_entries_.empty() && slow_entry_index_ == Index{};
   }
 
-  // Fails the queued slow writes, and later those whose first attempt is in the log up to
+  // Fails the queued slow scripts, and later those whose first attempt is in the log up to
   // `last_index`. The outcome has the number of failed writes, and says whether one is running.
   [[nodiscard]] Outcome drop_slow_writes(Index last_index) {
     last_killed_index_ = last_index;
     std::vector<Waiter*> waiters;
     std::erase_if(queue_, [&](const QueuedOperation& queued) {
-      if (queued.is_slow) waiters.push_back(queued.waiter);
-      return queued.is_slow;
+      const bool is_dropped = queued.is_slow && queued.has_script;
+      if (is_dropped) waiters.push_back(queued.waiter);
+      return is_dropped;
     });
     for (Waiter* waiter : waiters) waiter->on_done(killed_outcome());
     return {Outcome::Kind::kInteger, std::ssize(waiters), {}, slow_entry_index_ != Index{}};
@@ -70,7 +71,7 @@ class LockQueue {
   // Appends the operation to the log, and returns its index. If its keys are locked or moving,
   // queues or refuses the operation instead, and returns 0.
   Index append_or_enqueue(Operation operation, Waiter& waiter) {
-    if (operation.first_attempt_index != Index{} &&
+    if (has_scripts(operation.type) && operation.first_attempt_index != Index{} &&
         operation.first_attempt_index <= last_killed_index_) {
       waiter.on_done(killed_outcome());
       return {};
@@ -83,7 +84,8 @@ class LockQueue {
         operation.routing_epoch,
         &waiter,
         clock_.now_ms() + timeouts::kLockWaitMs,
-        operation.step_budget == StepBudget::kLarge};
+        operation.step_budget == StepBudget::kLarge,
+        has_scripts(operation.type)};
     const ShardAccessState::AccessDecision access_decision = check_key_access(queued, queue_.end());
     if (access_decision == ShardAccessState::AccessDecision::kAllowed)
       return append_to_log(std::move(operation), queued);
@@ -134,6 +136,7 @@ class LockQueue {
     Waiter* waiter;
     std::uint64_t deadline_ms;
     bool is_slow;
+    bool has_script;
     std::string encoded_operation = {};
     // The operation waits for a lock, rather than for keys to move between shards.
     bool waits_for_lock = false;
