@@ -246,7 +246,6 @@ class Node final : public LocalNode, private LeadershipObserver {
       {config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
        cluster_member_, *snapshot_exchange_, disk_guard_, shard_change_notifier_, post_to_loop_},
       raft_recorder_,
-      random_seed_,
       environment_.random() >> 1};
   RequestForwarder& request_forwarder_ = client_store_.request_forwarder();
   std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(

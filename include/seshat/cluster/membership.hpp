@@ -143,6 +143,13 @@ class Membership {
     const auto found = peer_hellos_.find(id);
     return found == peer_hellos_.end() ? std::nullopt : std::optional(found->second);
   }
+  // Returns the peer whose last accepted handshake has this Hello::run_id, or 0.
+  [[nodiscard]] NodeId peer_with_run_id(std::uint64_t run_id) const {
+    for (const auto& [id, hello] : peer_hellos_) {
+      if (hello.run_id == run_id) return id;
+    }
+    return {};
+  }
 
   // ---- the system group
   // Adopts a record from the system group. The log of a fork begins with records of the original

@@ -42,12 +42,15 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     std::function<void(std::function<void()>)> post;
   };
 
-  // Creates the store. `coordinator_id` becomes part of transaction ids, and `first_request_id`
-  // goes to the first forwarded request. Both must be random, so that ids differ in each process.
-  ClientStore(Environment environment, RaftListener& raft_listener, std::uint64_t coordinator_id,
-              std::uint64_t first_request_id)
+  // Creates the store. `first_request_id` goes to the first forwarded request. It must be random, so
+  // that ids differ in each process.
+  ClientStore(Environment environment, RaftListener& raft_listener, std::uint64_t first_request_id)
       : environment_(std::move(environment)),
-        transaction_coordinator_(*this, environment_.clock, coordinator_id),
+        transaction_coordinator_(
+            *this, environment_.clock, environment_.local_member.membership().self().run_id,
+            [&member = environment_.local_member](std::uint64_t run_id) {
+              return member.is_connected(member.membership().peer_with_run_id(run_id));
+            }),
         request_forwarder_(environment_.groups.replicas(), environment_.clock,
                            environment_.write_limits.forwarding_timeout_ms(), first_request_id,
                            *this, &raft_listener) {

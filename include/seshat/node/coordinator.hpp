@@ -30,7 +30,8 @@
 // other shards. Recovery also starts if the coordinator is slow or cut off. While the decision
 // shard has no majority, `a` stays locked, even for GET.
 //
-// A large or slow transaction adds the time for its work to these 2 s (CommitStep::extra_timeout_ms).
+// A large or slow transaction adds the time for its work to these 2 s (CommitStep::extra_timeout_ms),
+// as long as its coordinator is connected to the shard's leader.
 //
 // If the link between two nodes stays broken, new requests that need the link fail for about 5 s.
 // The two nodes then transfer the leadership of their shards to nodes that reach all others
@@ -78,9 +79,14 @@ class TransactionCoordinator {
   };
 
   // Creates a coordinator. `coordinator_id` is random, and makes its transaction ids unique.
+  // `is_connected` returns whether the process with such an id is connected to this node.
   TransactionCoordinator(ReplicatedStore& store, const NodeClock& clock,
-                         std::uint64_t coordinator_id)
-      : store_(store), clock_(clock), coordinator_id_(coordinator_id) {}
+                         std::uint64_t coordinator_id,
+                         std::function<bool(std::uint64_t)> is_connected)
+      : store_(store),
+        clock_(clock),
+        coordinator_id_(coordinator_id),
+        is_connected_(std::move(is_connected)) {}
 
   // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
   // Replica::propose() does. `waited_ms` is how long the request has already waited.
@@ -468,7 +474,11 @@ class TransactionCoordinator {
         return has_timed_out;
       };
       for (const auto& transaction : shard.access_state->prepared_transactions) {
-        if (try_restart_expired_timer(transaction->step.id, transaction->step.extra_timeout_ms))
+        const std::uint64_t coordinator = transaction->step.id.coordinator_token;
+        const bool is_abandoned =
+            shard.is_leader && coordinator != coordinator_id_ && !is_connected_(coordinator);
+        if (try_restart_expired_timer(transaction->step.id,
+                                      is_abandoned ? 0 : transaction->step.extra_timeout_ms))
           resolve_in_doubt(transaction->step.id, transaction->step.decision_shard, {shard.id});
       }
       for (const auto& transaction : shard.access_state->committed_transactions) {
@@ -482,6 +492,7 @@ class TransactionCoordinator {
   ReplicatedStore& store_;
   const NodeClock& clock_;
   const std::uint64_t coordinator_id_;
+  const std::function<bool(std::uint64_t)> is_connected_;
   std::uint64_t last_transaction_timestamp_ = 0;
   // Holds the callbacks that wait for the outcomes of this coordinator's proposals.
   CallbackWaiters proposal_waiters_;

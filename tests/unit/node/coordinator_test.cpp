@@ -24,7 +24,9 @@ struct Cluster {
 
   ShardStore store;
   Answer answer;
-  TransactionCoordinator coordinator{store, store, 1};
+  bool are_others_connected = true;
+  TransactionCoordinator coordinator{store, store, 1,
+                                     [this](std::uint64_t) { return are_others_connected; }};
 };
 
 TEST_CASE_METHOD(Cluster, "Coordinator asks all participants at once, and home after them",
@@ -86,6 +88,22 @@ TEST_CASE_METHOD(Cluster, "any replica completes what a Coordinator has left", "
     store.commit_all();
   }
   CHECK(values() == (is_committed ? "103" : "000"));
+}
+
+TEST_CASE_METHOD(Cluster,
+                 "a slow transaction gets more time only while its coordinator reaches the leader",
+                 "[shards]") {
+  const bool leads = GENERATE(false, true);
+  are_others_connected = GENERATE(false, true);
+  store.run(2, StepOperation({.id = {5, 5}, .decision_shard = {4}, .extra_timeout_ms = 90'000},
+                             {"set", "b", "1"})
+                   .get());
+  for (int i = 0; i < 3; ++i) {
+    coordinator.tick({{{2}, store.access_state({2}).current(), leads, true}});
+    store.commit_all();
+    store.pass_ms(timeouts::kTransactionMs);
+  }
+  CHECK(store.number(2, "b") == (leads && !are_others_connected ? 0 : -1));
 }
 
 TEST_CASE_METHOD(Cluster, "no lock waits for an abandoned home", "[shards]") {
