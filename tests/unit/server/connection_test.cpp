@@ -268,6 +268,12 @@ TEST_CASE("a write carries the reads since the write before it", "[connection]")
   CHECK(client.got() == "+OK\r\n$1\r\n1\r\n:1\r\n+OK\r\n$2\r\n22\r\n");
 }
 
+TEST_CASE("a new script behind a write goes to the log at once", "[connection]") {
+  Client client;
+  client.send("SET k 1\r\nEVAL return 0\r\n");
+  CHECK(client.db.proposed.size() == 2);
+}
+
 TEST_CASE("if a write is refused, its carried reads run before its retry", "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;

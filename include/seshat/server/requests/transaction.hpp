@@ -261,8 +261,14 @@ class TransactionExecutor {
   void run_script(const Command& command, Args args, const Route& route) {
     ScriptHistory& history = requests_.host.control().script_history;
     const std::size_t script_id = command.read != nullptr ? ScriptHistory::id_of(args[1]) : 0;
-    bool may_only_read =
-        script_id != 0 && history.predict(script_id) != ScriptHistory::Prediction::kWrites;
+    const ScriptHistory::Prediction prediction = history.predict(script_id);
+    const auto is_write = [](const Request& earlier) {
+      return earlier.access == Request::Access::kWrite;
+    };
+    // A new script behind a write shares that write's sync, and does not wait to be tried as a read.
+    bool may_only_read = script_id != 0 && prediction != ScriptHistory::Prediction::kWrites &&
+                         (prediction == ScriptHistory::Prediction::kReads ||
+                          requests_.order.find(is_write) == nullptr);
     if (may_only_read && requests_.replies.empty() &&
         requests_.host.store().can_read_now(route.group, requests_.last_write_ticket(route.group),
                                             requests_.session.read_only)) {
