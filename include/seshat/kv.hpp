@@ -608,6 +608,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
   undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_size_before_command));
   if (scratch.is_budget_exceeded) keyspace.mark_limit_exceeded();
   keyspace.add_copied_bytes(scratch.read_bytes);
+  keyspace.lookup_counts().hits += scratch.hits;
+  keyspace.lookup_counts().misses += scratch.misses;
   return true;
 }
 

@@ -71,6 +71,12 @@ def test_the_messages_of_scripts_keep_their_order_across_shards(start_cluster, c
         assert [subscriber.result()[-1] for _ in texts] == texts
 
 
+def test_reads_between_writes_count_as_hits_and_misses(start_cluster, connect):
+    client = connect(start_cluster(1).leader())
+    client.pipeline([("SET", "key", 1), ("GET", "key"), ("MGET", "no", "none")] * 50)
+    assert b"keyspace_hits:50\r\nkeyspace_misses:100\r\n" in client("INFO", "stats")
+
+
 def test_a_transaction_that_reads_several_shards_makes_no_log_entry(start_cluster, connect):
     node, (text, fields, absent) = start_cluster(1, shards=3).leader(), keys_of_shards(3)
     client = connect(node)

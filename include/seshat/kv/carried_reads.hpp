@@ -65,6 +65,21 @@ inline void append_outcome(std::string& carried_replies, const Outcome& outcome)
   return outcome;
 }
 
+// Appends how many keys the reads have found and missed, in four bytes each. They follow the last
+// outcome.
+inline void append_lookup_counts(std::string& carried_replies, std::uint64_t hits,
+                                 std::uint64_t misses) {
+  append_big_endian(carried_replies, hits, 4);
+  append_big_endian(carried_replies, misses, 4);
+}
+
+// Adds these counts to `hits` and `misses`. `rest` is what take_outcome() has left.
+inline void add_lookup_counts(std::string_view rest, std::uint64_t& hits, std::uint64_t& misses) {
+  if (rest.size() != 8) return;
+  hits += read_big_endian(rest.substr(0, 4));
+  misses += read_big_endian(rest.substr(4));
+}
+
 }  // namespace seshat::carried_reads
 
 #endif  // SESHAT_KV_CARRIED_READS_HPP

@@ -252,6 +252,12 @@ class Keyspace {
     return std::max(max_reply_bytes, max_memory_bytes);
   }
   void add_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
+  // How many keys the entry's read commands have found and missed, for INFO.
+  struct LookupCounts {
+    std::uint64_t hits = 0;
+    std::uint64_t misses = 0;
+  };
+  [[nodiscard]] LookupCounts& lookup_counts() { return lookup_counts_; }
   void add_written_bytes(std::uint64_t bytes) { written_value_bytes_ += bytes; }
   void raise_written_bytes_to(std::uint64_t total_bytes) {
     add_written_bytes(total_bytes - std::min(total_bytes, written_bytes()));
@@ -434,6 +440,7 @@ class Keyspace {
   KeyEventCollector* key_event_collector_ = nullptr;  // may be null
   std::uint64_t written_value_bytes_ = 0;
   std::uint64_t copied_bytes_ = 0;
+  LookupCounts lookup_counts_;
   bool has_read_failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNeverExpires;
   std::uint64_t new_expiry_count_ = 0;

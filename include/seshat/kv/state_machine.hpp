@@ -605,6 +605,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_with_carried_reads(const Entr
     }
     if (context.is_reply_awaited) carried_reads::append_outcome(carried_replies, *outcome);
   }
+  const auto [hits, misses] = keyspace.lookup_counts();
+  if (context.is_reply_awaited) carried_reads::append_lookup_counts(carried_replies, hits, misses);
   keyspace.select(0);
   Result<Outcome> outcome = apply_operation(context);
   if (outcome) outcome->carried_replies = std::move(carried_replies);

@@ -295,6 +295,8 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
         read->refuse(Refusal::kOutcomeUnknown);
       }
     }
+    ServerStats& stats = requests.host.control().stats;
+    carried_reads::add_lookup_counts(carried_replies, stats.keyspace_hits, stats.keyspace_misses);
   }
 
   // ---- As a read (read_attempt.hpp)
