@@ -103,6 +103,19 @@ def test_deletes_commit_when_a_low_disk_is_needed(start, trouble):
     assert eventually(lambda: key_count(small) == 0)
 
 
+def test_a_paused_node_serves_reads_and_returns_when_the_leader_dies(start):
+    """The writes that it lacks do not fit on its disk, but a snapshot does."""
+    nodes = start(3, "--client.on_follower=forward")
+    leader, small, other = sorted(nodes, key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
+    leave_free(small, 20)
+    assert eventually(lambda: is_paused(small))
+    for value in [noise(100_000)] * 100 + ["last"]:
+        assert ask(leader.port, "SET", "key", value) == OK
+    assert ask(small.port, "GET", "key") == ("$", b"last")
+    leader.stop()
+    assert eventually(lambda: ask(other.port, "GET", "key") == ("$", b"last"), 60, 0.1)
+
+
 @pytest.mark.long
 def test_the_log_for_a_paused_node_does_not_keep_other_disks_low(start):
     small, *others = nodes = start(3)

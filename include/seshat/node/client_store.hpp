@@ -483,6 +483,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] std::optional<Leadership> find_remote_leadership(GroupId group) const override {
     return placement().find_remote_leadership(group);
   }
+  [[nodiscard]] bool is_replication_paused() const override {
+    return environment_.disk_guard.is_paused();
+  }
   [[nodiscard]] Index reported_commit_index(GroupId group) const override {
     return placement().reported_commit_index(group);
   }

@@ -62,10 +62,12 @@ struct GroupDisks {
         !disk.has_used_half_of_reserve() && (!has_keys || has_shrunk_since(disk));
     return !may_catch_up && has_majority_with_more_room(disk);
   }
-  // Returns whether a snapshot fits on the disk of the paused `node`, and would free space there.
+  // Returns whether a snapshot fits on the disk of the paused `node`, and would free space there
+  // or give the group a majority again.
   [[nodiscard]] bool should_send_snapshot(NodeId node) const {
     const ReplicaDisk& disk = disks.at(node);
-    return disk.backlog_bytes != 0 && has_shrunk_since(disk) &&
+    const bool is_needed = !is_majority([](const ReplicaDisk& each) { return each.keeps_up; });
+    return disk.backlog_bytes != 0 && (is_needed || has_shrunk_since(disk)) &&
            disks.at(leader).data_bytes <= disk.free_bytes / 2;
   }
   // Returns the voter that should lead instead of a leader whose disk is low, or 0.
