@@ -354,11 +354,19 @@ inline Result<void> Node::initialize() {
   return {};
 }
 
-// Returns an error if this node's name belongs to another machine, as on a clone.
+// Returns an error if this node's name belongs to another machine, as on a clone. It first waits
+// a minute, because DNS caches may still have the node's old address.
 inline Result<void> Node::check_own_ip() {
   if (!environment_.find_own_ip) return {};
   NodeIdentity identity = storage_->identity();
-  const Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+  const std::uint64_t deadline_ms = clock_.now_ms() + 60'000;
+  Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+  if (!ip)
+    logger_.warn("waits for DNS", {{"reason", ip.error().text + ". " + std::string(kCopyAdvice)}});
+  while (!ip && clock_.now_ms() < deadline_ms) {
+    std::this_thread::sleep_for(std::chrono::milliseconds(500));
+    ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+  }
   if (!ip) return Error{ip.error().text + ". " + std::string(kCopyAdvice)};
   identity.own_ip = *ip;
   return storage_->record_identity(identity);

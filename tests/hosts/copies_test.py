@@ -62,13 +62,18 @@ def test_copies_start_only_as_a_cluster_of_their_own(network):
     assert not any("refused a peer" in node.server.log.read_text() for node in originals)
 
 
-def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network):
+@pytest.mark.parametrize("gives_up", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network, gives_up):
     original = await_formed(start_three(network))[2]
     clone = copy_of(original, FOUNDERS)
     original.server.kill()
-    assert is_refused(clone, f"leads to another machine ({original.host.ip})")
+    assert clone.start().logs(f"leads to another machine ({original.host.ip})") and clone.logs("seshat fork")
+    if gives_up:
+        assert clone.server.process.wait(90) == 1
+        clone.start()
+    assert "peer is up" not in clone.server.log.read_text()
     network.dns.names[original.host.name] = clone.host.ip  # now it is the same node with a new IP address
-    await_ready([clone.start()])
+    await_ready([clone])
 
 
 def test_a_second_process_with_the_same_name_never_counts(network):
