@@ -48,7 +48,10 @@ def check_roles_and_templates(node, shop):
 
 def check_empty_databases(node, shop):
     node.sql("CREATE DATABASE fresh TEMPLATE template0", **shop)
+    node.sql("CREATE DATABASE early", **shop)
+    node.sql("CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN seshat.get('none'); END $$", **{**shop, "dbname": "early"})
     done(node.seshat("sql", "keys", "shop", "on"))
+    same(node.sql("SELECT f()", **{**shop, "dbname": "early"}), [(None,)])
     for database in ("app", "postgres", "shop", "fresh"):
         same(node.sql(SCHEMAS, **{**ADMIN, "dbname": database}), [("public",)])
     node.sql("CREATE FUNCTION trap() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'ran as %', current_user; END $$", **shop)

@@ -63,6 +63,8 @@ class RoleAdministration {
   }
 
  private:
+  [[nodiscard]] Result<void> create_schemas_for_functions();
+
   // The kind of the role in the pg_authid row `r`. It is "other" if Seshat did not create the role.
   static constexpr std::string_view kKindSql =
       R"sql(coalesce(CASE WHEN rolsuper THEN 'superuser' END,
@@ -260,12 +262,41 @@ inline Result<std::string> RoleAdministration::make_group() {
     reply := format(CASE WHEN who.oid IS NULL THEN 'created the group %s' ELSE 'the group %s exists already' END, name);)sql");
 }
 
+// Creates Seshat's schema in those databases of this role whose functions already use it. No later
+// statement needs to name the schema if a trigger calls them.
+inline Result<void> RoleAdministration::create_schemas_for_functions() {
+  const auto rows = primary_.query("SELECT oid, pg_get_userbyid(datdba) FROM pg_database");
+  if (!rows) return rows.error();
+  for (const Connection::Row& row : *rows) {
+    if (row.at(1) != name_) continue;
+    const std::uint64_t oid = postgres::parse_uint_or_zero(row.at(0));
+    const auto database = postgres::open_database_by_oid(home_, primary_, oid, options_);
+    if (!database) return database.error();
+    if (!*database) continue;
+    const auto functions =
+        (*database)->query(R"(SELECT 1 FROM pg_proc WHERE prosrc ~* 'seshat"?[.]' )"
+                           "AND to_regnamespace('seshat') IS NULL LIMIT 1");
+    if (!functions) return functions.error();
+    if (functions->empty()) continue;
+    if (Result<void> created = postgres::ensure_schema(home_, oid, options_.major_version);
+        !created)
+      return created;
+  }
+  return {};
+}
+
 inline Result<std::string> RoleAdministration::set_key_access(bool is_allowed) {
   Reply reply = run(
       std::string(is_allowed ? "IF who.kind IS DISTINCT FROM 'user'" : "IF who.kind = 'operator'") +
       " THEN RAISE '% was not made by `seshat sql user`; see seshat sql users', name; END IF;" +
       (is_allowed ? "EXECUTE format('GRANT seshat_keys TO %I', name);" : ""));
-  if (is_allowed || !reply) return reply ? name_ + " may read and change all keys" : reply;
+  if (!reply) return reply;
+  if (is_allowed) {
+    const Result<void> created = create_schemas_for_functions();
+    return name_ + " may read and change all keys" +
+           (created ? ""
+                    : ", but its functions may lack the schema seshat: " + created.error().text);
+  }
   const Reply remark = revoke("seshat_keys");
   reply =
       remark
