@@ -163,6 +163,28 @@ def test_the_page_replaces_the_secret_and_enlarges_the_volumes(cluster):
 
 
 @pytest.mark.long
+def test_the_password_changes_while_clients_write(cluster):
+    helm(cluster, "replicas=3")
+    await_nodes(cluster, 3)
+    old, new = password_of(cluster), "a-new-password"
+
+    def client(password):
+        return redis.Redis(cluster.ready_addresses[0], password=password)
+
+    client(old).execute_command("ACL SETUSER", "default", ">" + new)
+    with Writer(lambda: cluster.ready_addresses, password=new) as writer:
+        cluster.run(f"kubectl patch secret seshat --patch 'stringData: {{password: {new}}}'\n"
+                    "kubectl rollout restart statefulset seshat; kubectl rollout status statefulset seshat")  # fmt: skip
+        helm(cluster, "replicas=3")
+        await_nodes(cluster, 3)
+        client(new).execute_command("ACL SETUSER", "default", "<" + new)
+    writer.check_keys()
+    assert password_of(cluster) == new and client(new).ping()
+    with pytest.raises(redis.RedisError, match="invalid username-password"):
+        client(old).ping()
+
+
+@pytest.mark.long
 def test_a_node_that_left_while_it_was_down_and_a_lost_majority(cluster):
     helm(cluster, "replicas=4")
     await_nodes(cluster, 4)
