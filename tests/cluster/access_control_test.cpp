@@ -228,10 +228,10 @@ TEST_CASE("CLIENT LIST shows an open transaction, and a client that does not rea
   CHECK_THAT(field("flags"), StartsWith("x "));
   CHECK(std::stoi(field("multi")) == 1);
   CHECK(std::stoi(field("tot-mem")) > 60'000);
-  CHECK(eventually([&] { return std::stoi(field("omem")) == 0; }));
+  CHECK(eventually(10s, [&] { return std::stoi(field("omem")) == 0; }));
   client.send({"EXEC"});
   for (int i = 0; i < 400; ++i) client.send({"GET", "k"});
-  CHECK(eventually([&] { return std::stoi(field("omem")) > 1'000'000; }));
+  CHECK(eventually(10s, [&] { return std::stoi(field("omem")) > 1'000'000; }));
 }
 
 TEST_CASE("CLIENT KILL closes other connections immediately, and its own after the reply") {

@@ -47,10 +47,11 @@ def unit_of(prefix):
 
 @pytest.mark.parametrize("is_journal", [True, False])
 def test_only_the_journal_gets_priorities(folder, is_journal):
-    node = Node(1, folder, data="node-1.log/data")
-    with open(node.log, "wb") as log:
+    node = Node(1, folder)
+    with open(node.log, "wb") as log, socket.create_server(("127.0.0.1", node.port)):
         stream = (node.log if is_journal else folder).stat()
-        subprocess.run(node.command, stderr=log, env={**os.environ, "JOURNAL_STREAM": f"{stream.st_dev}:{stream.st_ino}"}, check=False)
+        subprocess.run(node.command, stderr=log, env={**os.environ, "JOURNAL_STREAM": f"{stream.st_dev}:{stream.st_ino}"},
+                       timeout=PATIENCE_S, check=False)  # fmt: skip
     assert re.search(rf"^{'<3>' * is_journal}\d\S+ ERROR could not start", node.log.read_text(), re.M)
 
 
