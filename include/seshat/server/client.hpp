@@ -82,9 +82,9 @@ struct Client final : ClientSocket {
     // Do not count the buffers of a closed client. They are about to be freed.
     const std::size_t buffer_bytes = is_closed ? 0 : input_buffer_bytes + send_buffer_bytes;
     memory_counter.set_size_bytes(buffer_bytes + connection.memory_bytes());
-    connection.set_buffer_sizes({input_buffer_bytes,
-                                 connection.output_bytes() + (is_writing ? send_buffer_bytes : 0),
-                                 memory_counter.size_bytes()});
+    const std::size_t unsent_bytes =
+        has_unsent_output() ? connection.output_bytes() + send_buffer_bytes : 0;
+    connection.set_buffer_sizes({input_buffer_bytes, unsent_bytes, memory_counter.size_bytes()});
   }
   void free_buffers() {
     shared_message.reset();
