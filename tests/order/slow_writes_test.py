@@ -60,7 +60,8 @@ def test_reads_and_script_kill_are_answered_while_a_slow_write_runs(start_cluste
                "one script runs again, and the other waits")  # fmt: skip
 
     assert [client("GET", "key") for client in clients] == [b"value"] * 3
-    wait_until(lambda: script_kill(clients[2]) == "OK", "SCRIPT KILL drops the waiting script")
+    # One call must drop the waiting script. If that script is between two attempts, the reply is about the running one.
+    assert script_kill(clients[2]) in ("OK", "UNKILLABLE")
     (dropped,) = wait_until(lambda: [worker for worker in workers if worker.has_reply()], "its client has a reply")
     with pytest.raises(ErrorReply, match="killed"):
         dropped.result()
