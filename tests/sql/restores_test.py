@@ -37,7 +37,7 @@ def await_archive(node, archive):
 
 def restored(backup, archive, until, **parameters):
     with Cluster(1, starts=False) as cluster:
-        done(seshat("restore", backup, "--data-dir", cluster.nodes[0].data, "--archive", archive, "--until", until))
+        done(seshat("restore", backup, "--data-dir", cluster.nodes[0].data, "--archive", archive, "--until", until, timeout=120))
         cluster.nodes[0].start()
         return cluster.primary().sql(ROWS, **parameters)[0][0]
 
@@ -48,6 +48,20 @@ def damage(folder, position):
     with open(next(folder.glob(f"*{segment:016X}")), "r+b") as file:
         file.seek(offset + 2)
         file.write(b"\x7f")
+
+
+@pytest.mark.waits
+def test_the_replay_creates_and_removes_files(start_cluster):
+    """the sandbox of a restore allows all that PostgreSQL does for these statements"""
+    cluster = start_cluster(1, starts=False)
+    archive, node, backup = with_archive(cluster), cluster.nodes[0], cluster.directory / "backup"
+    done(node.seshat("backup", backup))
+    for statement in "CREATE DATABASE brief STRATEGY file_copy", "DROP DATABASE brief", "VACUUM FULL pg_class", "CHECKPOINT":
+        node.superuser(statement)
+    for statement in "CREATE UNLOGGED TABLE u ()", "TRUNCATE t", "INSERT INTO t VALUES (2)", "DELETE FROM t", "VACUUM t", "INSERT INTO t VALUES (3)":
+        node.sql(statement)
+    await_archive(node, archive)
+    same(restored(backup, archive, "latest"), [3])
 
 
 @pytest.mark.waits

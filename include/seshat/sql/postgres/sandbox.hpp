@@ -52,8 +52,8 @@ class Sandbox {
     // Landlock does not cover the modes of files, and truncate() only since Linux 6.2.
     refuse({SYS_fchmod, SYS_fchmodat, kFchmodat2, SYS_setxattr, SYS_lsetxattr, SYS_fsetxattr,
             kSetxattrat, SYS_truncate, SYS_io_uring_setup});
-    refuse({SYS_kill, SYS_tkill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo,
-            SYS_pidfd_send_signal});
+    refuse(
+        {SYS_tkill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo, SYS_pidfd_send_signal});
     // PostgreSQL looks its own user up, which needs a socket if that user comes from LDAP.
     if (is_local_user(directory.owner_account() ? directory.owner_account()->uid : ::geteuid()))
       refuse({SYS_socket});
@@ -62,7 +62,10 @@ class Sandbox {
     refuse({SYS_chmod});
     if (!may_start_processes) refuse({SYS_fork, SYS_vfork});
 #endif
-    end_filter();
+    // PostgreSQL signals itself when it replays a DROP DATABASE, and waits for that signal.
+    own_pid_position_ = allow_only_for_pid_0(SYS_kill);
+    allow_only_for_pid_0(SYS_prlimit64);
+    filter_.push_back(kPermission);
   }
 
   [[nodiscard]] static bool is_available() { return landlock_version() > 0; }
@@ -71,6 +74,7 @@ class Sandbox {
   void enter() {
     ::prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
     ::syscall(SYS_landlock_restrict_self, ruleset_.fd(), 0);
+    filter_[own_pid_position_].k = static_cast<std::uint32_t>(::syscall(SYS_getpid));
     const sock_fprog program{static_cast<std::uint16_t>(filter_.size()), filter_.data()};
     ::prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program);
   }
@@ -80,6 +84,7 @@ class Sandbox {
   static constexpr int kFchmodat2 = 452;
   static constexpr int kSetxattrat = 463;
   static constexpr sock_filter kRefusal{BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ERRNO | EPERM};
+  static constexpr sock_filter kPermission{BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ALLOW};
 
   [[nodiscard]] static long landlock_version() {
     return ::syscall(SYS_landlock_create_ruleset, nullptr, 0, LANDLOCK_CREATE_RULESET_VERSION);
@@ -127,17 +132,20 @@ class Sandbox {
       filter_.push_back(kRefusal);
     }
   }
-  // Allows all other calls, except prlimit() for another process.
-  void end_filter() {
-    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 3, SYS_prlimit64});
+  // Allows `call` only if its first argument is 0. Returns the position of the instruction that has this number.
+  std::size_t allow_only_for_pid_0(std::uint32_t call) {
+    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 4, call});
     filter_.push_back({BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, args)});
+    const std::size_t position = filter_.size();
     filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 1, 0, 0});
     filter_.push_back(kRefusal);
-    filter_.push_back({BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ALLOW});
+    filter_.push_back(kPermission);
+    return position;
   }
 
   FileHandle ruleset_;
   std::vector<sock_filter> filter_;
+  std::size_t own_pid_position_ = 0;  // where enter() puts the process's id into filter_
 };
 
 #else
