@@ -70,6 +70,17 @@ TEST_CASE("after deletes, a paused replica gets the log or a snapshot, whichever
   CHECK_FALSE(group.should_send_snapshot(kThird));
 }
 
+TEST_CASE("a paused replica gets a snapshot that frees no space only if that restores a majority") {
+  GroupDisks group = with_free({9000, 9000, 500, 9000, 9000});
+  group.disks[kLeader].data_bytes = group.disks[kThird].data_bytes = 200;
+  group.disks[kThird].backlog_bytes = 400;
+  group.disks[kThird].keeps_up = false;
+  for (const NodeId failed : {kSecond, NodeId{4}, NodeId{5}}) {
+    group.disks[failed].keeps_up = false;
+    CHECK(group.should_send_snapshot(kThird) == (failed == NodeId{4}));
+  }
+}
+
 TEST_CASE("a leader with a low disk stays unless a majority has clearly more room") {
   CHECK(with_free({500, 650, 650}).better_leader() == NodeId{});
   GroupDisks group = with_free({500, 8000, 9000});

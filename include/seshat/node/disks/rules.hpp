@@ -66,7 +66,8 @@ struct GroupDisks {
   // or give the group a majority again.
   [[nodiscard]] bool should_send_snapshot(NodeId node) const {
     const ReplicaDisk& disk = disks.at(node);
-    const bool is_needed = !is_majority([](const ReplicaDisk& each) { return each.keeps_up; });
+    const bool is_needed = !is_majority([](const ReplicaDisk& each) { return each.keeps_up; }) &&
+                           has_majority_with_low_disks();
     return disk.backlog_bytes != 0 && (is_needed || has_shrunk_since(disk)) &&
            disks.at(leader).data_bytes <= disk.free_bytes / 2;
   }
@@ -87,10 +88,13 @@ struct GroupDisks {
     const ReplicaDisk& own = disks.at(leader);
     if (own.has_used_half_of_reserve() && has_majority_with_more_room(own)) return true;
     return !is_majority([](const ReplicaDisk& disk) { return disk.keeps_up && !disk.is_low; }) &&
-           is_majority([](const ReplicaDisk& disk) { return disk.keeps_up || disk.is_low; });
+           has_majority_with_low_disks();
   }
 
  private:
+  [[nodiscard]] bool has_majority_with_low_disks() const {
+    return is_majority([](const ReplicaDisk& disk) { return disk.keeps_up || disk.is_low; });
+  }
   // Equal disks differ by up to a third of the reserve, which is the share of a compaction.
   [[nodiscard]] bool has_majority_with_more_room(const ReplicaDisk& low) const {
     return is_majority([&](const ReplicaDisk& disk) {
