@@ -537,8 +537,9 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     std::uint64_t& latest_clock_ms = last_seen_leader_clock_ms_[request.group];
     latest_clock_ms = std::max(latest_clock_ms, reply.time_ms);
   }
-  const bool is_busy = raft_of(request.group).last_applied() < reply.slow_entry_index ||
-                       host_.is_replication_paused();
+  const Index last_applied = raft_of(request.group).last_applied();
+  const bool is_busy = last_applied < reply.slow_entry_index ||
+                       (last_applied < reply.index && host_.is_replication_paused());
   for (Waiter* read_waiter : request.read_waiters) {
     if (!is_busy || !read_waiter->try_read_on_leader())
       replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
