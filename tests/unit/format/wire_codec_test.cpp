@@ -213,6 +213,7 @@ auto with_operation(Random& random, Then then) {
   const std::string permissions = random.one_in(3) ? random.text() : "";
   operation.permissions = permissions;
   operation.database = random.number_32();
+  operation.extra_database_count = random.number_32();
   operation.is_blocking_retry = random.one_in(3);
   for (std::uint64_t* number :
        {&operation.max_value_size_bytes, &operation.max_transaction_size_bytes,
