@@ -43,8 +43,7 @@ inline constexpr std::uint64_t kSqlTransferMs = 25'000;  // for the next three s
 inline constexpr std::uint64_t kSqlCheckpointMs = 12'000;
 inline constexpr std::uint64_t kSqlShutdownMs = 8'000;
 inline constexpr std::uint64_t kSqlElectionMs = 2'000;  // until the new primary's node leads
-inline constexpr std::uint64_t kShutdownMs =
-    5'000;  // for in-process requests, and again for clients
+inline constexpr std::uint64_t kShutdownMs = 5'000;     // for in-process requests, then clients
 static_assert(kSqlCheckpointMs + kSqlShutdownMs + kSqlElectionMs < kSqlTransferMs,
               "a stopping primary must be able to finish its transfer");
 static_assert(kSqlDrainMs + kSqlTransferMs + 2 * kShutdownMs + kSqlShutdownMs < 60'000,
