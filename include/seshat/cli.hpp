@@ -602,7 +602,7 @@ inline std::string format_differences_line(const resp::Value& rows, std::string_
     const std::string value = field_as_text(row, field);
     if (value.empty() || !nodes.insert(node).second) continue;
     values.insert(value);
-    line += " " + node + "=" + value;
+    line.append(" ").append(node).append("=").append(value);
   }
   return values.size() > 1 ? escape_control_characters(line) + "\n" : "";
 }
