@@ -115,7 +115,7 @@ def install_program(reader, network):
 
 
 def join_and_leave(reader, machine, secret):
-    reader.page.quote("give it the same settings, and an unused `id`")
+    reader.page.quote("give it the settings of that cluster's nodes, and an unused `id`")
     start_node(reader, machine, settings_for(reader, machine, secret))
     wait_for_members(reader, machine, 4)
     reader.type("make install-program", on=machine)
