@@ -49,13 +49,16 @@ def test_endless_scripts_get_the_whole_limit_only_while_their_clients_wait(start
 
 def test_reads_and_script_kill_are_answered_while_a_slow_write_runs(start_cluster, connect):
     """The running script outlasts the test, so no reply can have waited for it."""
-    leader, follower, _ = nodes = start_cluster(3, flags=(*STABLE_LEADER, "--limits.max_steps_per_write=100000000000")).leader_and_others()
-    clients, workers = [connect(node) for node in nodes], [connect(leader), connect(follower)]
+    leader, follower, *others = nodes = start_cluster(4, flags=(*STABLE_LEADER, "--limits.max_steps_per_write=100000000000")).leader_and_others()
+    clients, workers = [connect(node) for node in nodes[:3]], [connect(leader), connect(follower)]
     clients[0].pipeline([("SCRIPT", "LOAD", loop(0)[1]), ("SET", "key", "value")])
     assert [script_kill(client) for client in clients] == ["NOTBUSY"] * 3
     first_attempts = last_index(leader) + len(workers)
+    suspend(*others)  # Without a majority, no script runs before both are in the log.
     for worker in workers:
         worker.send(*loop(10**12))
+    wait_until(lambda: last_index(leader) == first_attempts, "both first attempts are in the log")
+    resume(*others)
     wait_until(lambda: first_attempts <= (state := info(leader))["raft_group_1_applied_index"] < state["raft_group_1_commit_index"],
                "one script runs again, and the other waits")  # fmt: skip
 
@@ -93,6 +96,21 @@ def test_a_client_that_hangs_up_leaves_no_gap_in_its_pipeline(start_cluster, con
         producer.send(*command)
     assert producer.hang_up() == b"+OK\r\n+OK\r\n-ERR a slow script needs an open connection; nothing was done\r\n"
     assert client("MGET", 39_999, "first", "counter", "second") == [b"1", b"1", None, None]
+
+
+def test_the_writes_of_a_client_that_closes_without_reading_still_run(start_cluster, connect):
+    """The reply to PING causes a reset while the script waits to be tried as a read."""
+    follower = start_cluster(3, flags=STABLE_LEADER).leader_and_others()[1]
+    script = "EVAL", "return ARGV[1] and redis.call('INCR', KEYS[1])", 1, "counter"
+    client, producer = connect(follower), connect(follower)
+    client("SCRIPT", "LOAD", script[1])
+    assert [producer(*script) for _ in range(20)] == [None] * 20
+    suspend(follower)
+    producer.send_all([("PING",), ("SET", "first", 1), (*script, "write"), ("SET", "last", 1)])
+    producer.close()
+    resume(follower)
+    wait_until(lambda: client("MGET", "first", "counter", "last") == [b"1"] * 3, "all three writes have run")
+    wait_until(lambda: len(client("CLIENT", "LIST").splitlines()) == 1, "the connection is closed")
 
 
 def test_a_follower_answers_reads_while_it_is_one_slow_write_behind(start_cluster, connect):
