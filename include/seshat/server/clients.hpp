@@ -278,7 +278,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void handle_write_completion(const ClientPtr& client, const asio::error_code& error) {
     client->is_writing = false;
     client->shared_message.reset();
-    if (error) return close_after_io_error(client);
+    if (error) return handle_io_error(client, error);
     add_to_serve_queue(client);
   }
   // Parses and executes the client's buffered requests, unless the client has too much unsent
@@ -320,8 +320,16 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
   void begin_lingering_close(const ClientPtr& client);
-  // Closes a connection after a failed read or write, and logs the TLS error, if any.
-  void close_after_io_error(const ClientPtr& client) {
+  // Closes a connection after a failed read or write, and logs the TLS error, if any. A client that
+  // closes without reading its replies causes a reset. Its remaining writes still run, as in Redis.
+  void handle_io_error(const ClientPtr& client, const asio::error_code& error) {
+    const bool is_reset =
+        error == asio::error::connection_reset || error == asio::error::broken_pipe;
+    if (is_reset && !client->is_closed && client->connection.has_write_in_flight()) {
+      client->has_received_eof = true;
+      client->connection.on_input_eof();
+      return add_to_serve_queue(client);
+    }
     const std::string tls_error = client->tls ? client->tls->failure_reason() : std::string();
     if (!client->is_closed && !tls_error.empty())
       client->log_tls_error(tls_error, control().stats, dependencies_.logger);
@@ -611,8 +619,8 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   if (client->has_received_eof) client->connection.on_input_eof();
   const bool is_past_close_deadline = !client->has_received_eof && client->close_deadline_ms != 0 &&
                                       now_ms() > client->close_deadline_ms;
-  if ((error && !client->has_received_eof) || is_past_close_deadline)
-    return close_after_io_error(client);
+  if (error && !client->has_received_eof) return handle_io_error(client, error);
+  if (is_past_close_deadline) return close(client);
   if (client->is_lingering)
     return client->has_received_eof ? close(client) : start_next_read(client);
   client->input_end += bytes_read;
@@ -700,7 +708,7 @@ inline void Clients::write_output(const ClientPtr& client) {
   client->is_writing = true;
   client->is_writing = !io_threads_.write(client, error);
   if (!client->is_writing) client->shared_message.reset();
-  if (error) close_after_io_error(client);
+  if (error) handle_io_error(client, error);
 }
 
 // ---- Messages

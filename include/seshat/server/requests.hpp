@@ -317,6 +317,7 @@ class SlowWriteLimiter {
     if (was_last_write_slow_) return in_flight_write_count_ == 0;
     return possibly_slow_write_count_ < possibly_slow_write_limit_ || !may_be_slow(command);
   }
+  [[nodiscard]] bool has_write_in_flight() const { return in_flight_write_count_ != 0; }
   [[nodiscard]] bool has_possibly_slow_write() const { return possibly_slow_write_count_ != 0; }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
