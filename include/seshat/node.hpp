@@ -354,18 +354,27 @@ inline Result<void> Node::initialize() {
   return {};
 }
 
-// Returns an error if this node's name belongs to another machine, as on a clone. It first waits
-// a minute, because DNS caches may still have the node's old address.
+// Returns an error if this node has a new IP address to which its name does not lead, as on a clone.
+// It first waits a minute, because DNS may be slow to learn the new address.
 inline Result<void> Node::check_own_ip() {
   if (!environment_.find_own_ip) return {};
   NodeIdentity identity = storage_->identity();
   const std::uint64_t deadline_ms = clock_.now_ms() + 60'000;
-  Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+  const auto look_up = [&]() -> Result<std::string> {
+    Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+    if (!ip || !ip->empty()) return ip;
+    // A name may vanish while its original is down. Only a node without peers needs no answer.
+    if (identity.own_ip.empty() || cluster_member_.peer_dial_addrs().empty())
+      return identity.own_ip;
+    return Error{"this node has a new IP address, and DNS does not know its name, " +
+                 identity.addr + ". It can start when DNS or /etc/hosts has the new address"};
+  };
+  Result<std::string> ip = look_up();
   if (!ip)
     logger_.warn("waits for DNS", {{"reason", ip.error().text + ". " + std::string(kCopyAdvice)}});
   while (!ip && clock_.now_ms() < deadline_ms) {
     std::this_thread::sleep_for(std::chrono::milliseconds(500));
-    ip = environment_.find_own_ip(identity.addr, identity.own_ip);
+    ip = look_up();
   }
   if (!ip) return Error{ip.error().text + ". " + std::string(kCopyAdvice)};
   identity.own_ip = *ip;

@@ -76,6 +76,17 @@ def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_dow
     await_ready([clone])
 
 
+def test_a_clone_stays_out_while_the_name_of_its_original_has_vanished(network):
+    """Kubernetes removes the name of a pod that is down."""
+    original = await_formed(start_three(network))[2]
+    clone = copy_of(original, FOUNDERS)
+    original.server.kill()
+    del network.dns.names[original.host.name]
+    assert clone.start().logs("DNS does not know its name") and "peer is up" not in clone.server.log.read_text()
+    network.dns.names[original.host.name] = clone.host.ip
+    await_ready([clone])
+
+
 def test_a_second_process_with_the_same_name_never_counts(network):
     leader, follower, _ = leader_first(await_formed(start_three(network)))
     twin = copy_of(follower, FOUNDERS, name=follower.host.name)  # its /etc/hosts gives it the name

@@ -39,9 +39,9 @@ namespace seshat::peer_detail {
   return can_bind;
 }
 
-// Returns the IP address of this machine to which `addr` (host:port) leads. `last_ip` is the result
-// of the last start, or empty; it is also returned if DNS does not answer. Returns an error if the
-// name has led to this node before, and now leads to another machine.
+// Returns the IP address of this machine to which `addr` (host:port) leads, or "" if DNS gives none.
+// `last_ip` is the result of the last start, or empty. Returns an error if the name has led to this
+// node before, and now leads to another machine.
 [[nodiscard]] inline Result<std::string> find_own_ip(const std::string& addr,
                                                      const std::string& last_ip) {
   if (!last_ip.empty() && is_own_ip(last_ip)) return last_ip;
@@ -50,9 +50,9 @@ namespace seshat::peer_detail {
   std::future<Result<IpAddresses>> answer = lookup.get_future();
   std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
   if (answer.wait_for(std::chrono::seconds(last_ip.empty() ? 1 : 10)) != std::future_status::ready)
-    return last_ip;
+    return std::string();
   const Result<IpAddresses> ips = answer.get();
-  if (!ips || ips->empty()) return last_ip;
+  if (!ips || ips->empty()) return std::string();
   if (const auto own = std::ranges::find_if(*ips, is_own_ip); own != ips->end()) return *own;
   if (last_ip.empty()) return last_ip;
   return Error{
