@@ -29,6 +29,7 @@
 #include <linux/filter.h>
 #include <linux/landlock.h>
 #include <linux/seccomp.h>
+#include <linux/sockios.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #define SESHAT_HAS_SANDBOX 1
@@ -54,6 +55,9 @@ class Sandbox {
             kSetxattrat, SYS_truncate, SYS_io_uring_setup});
     refuse(
         {SYS_tkill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo, SYS_pidfd_send_signal});
+    // The owner of a file gets a signal when the file is ready.
+    refuse_commands(SYS_fcntl, {F_SETOWN, F_SETOWN_EX, F_SETSIG});
+    refuse_commands(SYS_ioctl, {FIOSETOWN, SIOCSPGRP});
     // PostgreSQL looks its own user up, which needs a socket if that user comes from LDAP.
     if (is_local_user(directory.owner_account() ? directory.owner_account()->uid : ::geteuid()))
       refuse({SYS_socket});
@@ -126,11 +130,20 @@ class Sandbox {
                {BPF_JMP | BPF_JGE | BPF_K, 0, 1, kFirstX32Call},
                kRefusal};
   }
-  void refuse(std::initializer_list<std::uint32_t> calls) {
-    for (const std::uint32_t call : calls) {
-      filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 1, call});
+  // Refuses the call if the last number that was loaded is one of `numbers`.
+  void refuse(std::initializer_list<std::uint32_t> numbers) {
+    for (const std::uint32_t number : numbers) {
+      filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 1, number});
       filter_.push_back(kRefusal);
     }
+  }
+  // Allows `call` unless its second argument is one of `commands`.
+  void refuse_commands(std::uint32_t call, std::initializer_list<std::uint32_t> commands) {
+    const auto instruction_count = static_cast<std::uint8_t>(2 + 2 * commands.size());
+    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, instruction_count, call});
+    filter_.push_back({BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, args[1])});
+    refuse(commands);
+    filter_.push_back(kPermission);
   }
   // Allows `call` only if its first argument is 0. Returns the position of the instruction that has this number.
   std::size_t allow_only_for_pid_0(std::uint32_t call) {
