@@ -70,6 +70,9 @@ def check_refused_accidents(node):
     contains(refusal(node, "DROP ROLE seshat_readers", **ADMIN), "cannot be dropped")
     node.sql("ALTER ROLE ALL SET synchronous_commit = off", "ALTER DATABASE postgres ALLOW_CONNECTIONS false", **{**ADMIN, "dbname": "app"})
     require(lambda: node.try_sql("SHOW synchronous_commit", **ADMIN) == [("on",)], "both changes are undone")
+    node.sql("ALTER ROLE ALL SET session_preload_libraries = missing", **ADMIN)
+    done(node.seshat("sql", "users"))  # it opens a new connection
+    node.sql("ALTER ROLE ALL RESET session_preload_libraries", **ADMIN, options="-c session_preload_libraries=")
 
 
 def check_redis_port(node, shop):

@@ -145,6 +145,7 @@ class Connection {
         {"lock_timeout", "0"},
         {"post_auth_delay", "0"},
         {"role", "none"},
+        {"session_preload_libraries", ""},
         {"session_replication_role", "replica"},  // no event triggers
         {"search_path", "pg_catalog, pg_temp"},
         {"standard_conforming_strings", "on"},
