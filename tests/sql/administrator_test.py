@@ -48,7 +48,8 @@ def check_roles_and_templates(node, shop):
 
 def check_empty_databases(node, shop):
     node.sql("CREATE DATABASE fresh TEMPLATE template0", **shop)
-    node.sql("CREATE DATABASE early", **shop)
+    node.sql("CREATE DATABASE early", **ADMIN)
+    node.sql("GRANT CONNECT ON DATABASE early TO shop", "GRANT CREATE ON SCHEMA public TO shop", **{**ADMIN, "dbname": "early"})
     node.sql("CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN seshat.get('none'); END $$", **{**shop, "dbname": "early"})
     done(node.seshat("sql", "keys", "shop", "on"))
     same(node.sql("SELECT f()", **{**shop, "dbname": "early"}), [(None,)])

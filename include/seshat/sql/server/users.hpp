@@ -262,27 +262,28 @@ inline Result<std::string> RoleAdministration::make_group() {
     reply := format(CASE WHEN who.oid IS NULL THEN 'created the group %s' ELSE 'the group %s exists already' END, name);)sql");
 }
 
-// Creates Seshat's schema in those databases of this role whose functions already use it. No later
-// statement needs to name the schema if a trigger calls them.
+// Creates Seshat's schema in the databases whose functions already use it. No later statement needs
+// to name the schema if a trigger calls them. Tries all databases, and returns the first error.
 inline Result<void> RoleAdministration::create_schemas_for_functions() {
-  const auto rows = primary_.query("SELECT oid, pg_get_userbyid(datdba) FROM pg_database");
-  if (!rows) return rows.error();
-  for (const Connection::Row& row : *rows) {
-    if (row.at(1) != name_) continue;
-    const std::uint64_t oid = postgres::parse_uint_or_zero(row.at(0));
+  const auto create_schema_if_used = [this](std::uint64_t oid) -> Result<void> {
     const auto database = postgres::open_database_by_oid(home_, primary_, oid, options_);
     if (!database) return database.error();
-    if (!*database) continue;
+    if (!*database) return {};
     const auto functions =
         (*database)->query(R"(SELECT 1 FROM pg_proc WHERE prosrc ~* 'seshat"?[.]' )"
                            "AND to_regnamespace('seshat') IS NULL LIMIT 1");
     if (!functions) return functions.error();
-    if (functions->empty()) continue;
-    if (Result<void> created = postgres::ensure_schema(home_, oid, options_.major_version);
-        !created)
-      return created;
+    if (functions->empty()) return {};
+    return postgres::ensure_schema(home_, oid, options_.major_version);
+  };
+  const auto rows = primary_.query("SELECT oid FROM pg_database WHERE datallowconn");
+  if (!rows) return rows.error();
+  Result<void> result;
+  for (const Connection::Row& row : *rows) {
+    Result<void> created = create_schema_if_used(postgres::parse_uint_or_zero(row.at(0)));
+    if (result) result = std::move(created);
   }
-  return {};
+  return result;
 }
 
 inline Result<std::string> RoleAdministration::set_key_access(bool is_allowed) {
