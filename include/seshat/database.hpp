@@ -299,12 +299,12 @@ inline bool is_writing_script_command(std::string name) {
 }
 
 // Corrects the reason of a script's error. A script that fails keeps its earlier writes, as in
-// Redis. So kRefused is true only for errors that are known to leave no write behind.
+// Redis, and it may return any error. So only a node's own texts show that it left no write behind.
 inline DatabaseError to_script_error(DatabaseError error) {
-  const bool may_be_from_script =
-      error.reason == DatabaseError::Reason::kRefused || error.text.starts_with("TRYAGAIN");
-  if (!may_be_from_script || error.text.ends_with("nothing was done")) return error;
-  for (const char* prefix : {"NOSCRIPT", "ERR Error compiling", "ERR Function not found"}) {
+  if (error.may_have_happened() || error.text.ends_with("nothing was done")) return error;
+  for (const char* prefix :
+       {"NOSCRIPT", "ERR Error compiling", "ERR Function not found", "CLUSTERDOWN no leader",
+        "LOADING this node", "MOVED ", "ERR disk full", "ERR storage failure"}) {
     if (error.text.starts_with(prefix)) return error;
   }
   return {DatabaseError::Reason::kUnknown, std::move(error.text)};

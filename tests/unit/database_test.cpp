@@ -288,10 +288,13 @@ TEST_CASE("a scan reads a page that is too large for one request", "[database][w
   CHECK(value_of(db.scan("")) == rows);
 }
 
-TEST_CASE("a script that answers TRYAGAIN runs only once", "[database]") {
+TEST_CASE("a script that answers with the code of a node runs only once", "[database]") {
   const TemporaryDir dir;
   Database db = opened(dir / "data");
-  CHECK_FALSE(db.command({"EVAL", "redis.call('INCR', 'n') return {err = 'TRYAGAIN later'}", "0"}));
+  const std::string error =
+      GENERATE("TRYAGAIN later", "CLUSTERDOWN now", "LOADING x", "NOQUORUM x", "ERR busy");
+  CHECK(reason_of(db.command({"EVAL", "redis.call('INCR', 'n') return {err = ARGV[1]}", "0",
+                              error})) == DatabaseError::Reason::kUnknown);
   CHECK(value_of(db.get("n")) == "1");
 }
 
