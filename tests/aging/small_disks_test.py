@@ -1,5 +1,6 @@
 """Clusters in which some disks have no room. The disks are in memory, and need root."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -9,7 +10,7 @@ import urllib.request
 import pytest
 from limits import can_mount
 from nodes import HOST, ask, await_writer, founders
-from resp import OK, plain
+from resp import CLOSED, OK, Connection, plain
 from waiting import eventually
 
 from .load import MB, figure, is_refused, noise
@@ -114,6 +115,28 @@ def test_a_paused_node_serves_reads_and_returns_when_the_leader_dies(start):
     assert ask(small.port, "GET", "key") == ("$", b"last")
     leader.stop()
     assert eventually(lambda: ask(other.port, "GET", "key") == ("$", b"last"), 60, 0.1)
+
+
+def test_a_paused_node_lets_no_client_wait_for_ever_and_obeys_no_deleted_user(start, cleanup):
+    nodes = start(3, "--client.on_follower=forward")
+    leader, small, _ = sorted(nodes, key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
+    for user in "ann", "bob":
+        assert ask(small.port, "ACL", "SETUSER", user, "on", ">secret", "~*", "+@all") == OK
+    bob, worker, subscriber = (cleanup.enter_context(contextlib.closing(Connection(small.port))) for _ in range(3))
+    assert bob.call("AUTH", "bob", "secret") == OK and subscriber.call("SUBSCRIBE", "__keyspace@0__:key")[0] == "*"
+    worker.send("BLPOP", "jobs", 0)
+    leave_free(small, 20)
+    assert eventually(lambda: is_paused(small))
+    assert worker.read() == subscriber.read() == CLOSED
+    assert ask(leader.port, "SET", "key", 1) == OK and bob.call("GET", "key") == ("$", b"1")
+    assert b"its disk is low" in bob.call("XREAD", "BLOCK", 0, "STREAMS", "stream", "$")[1]
+
+    assert ask(leader.port, "ACL", "DELUSER", "bob") == (":", 1)
+    assert bob.read() == CLOSED
+    assert ask(small.port, "GET", "key")[1].startswith(b"LOADING") and ask(small.port, "AUTH", "bob", "secret")[1].startswith(b"LOADING")
+    leave_free(small, 500)
+    assert eventually(lambda: ask(small.port, "AUTH", "ann", "secret") == OK, 60, 0.05)
+    assert ask(small.port, "AUTH", "bob", "secret")[1].startswith(b"WRONGPASS") and ask(small.port, "GET", "key") == ("$", b"1")
 
 
 @pytest.mark.long

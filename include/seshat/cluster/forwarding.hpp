@@ -538,11 +538,15 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     latest_clock_ms = std::max(latest_clock_ms, reply.time_ms);
   }
   const Index last_applied = raft_of(request.group).last_applied();
-  const bool is_busy = last_applied < reply.slow_entry_index ||
-                       (last_applied < reply.index && host_.is_replication_paused());
+  const bool is_paused = last_applied < reply.index && host_.is_replication_paused(request.group);
+  const bool is_busy = is_paused || last_applied < reply.slow_entry_index;
   for (Waiter* read_waiter : request.read_waiters) {
-    if (!is_busy || !read_waiter->try_read_on_leader())
+    if (is_busy && read_waiter->try_read_on_leader()) continue;
+    if (is_paused) {
+      read_waiter->on_failed(Refusal::kPaused);
+    } else {
       replicas_.at(request.group)->notify_reader_when_applied(reply.index, *read_waiter);
+    }
   }
 }
 

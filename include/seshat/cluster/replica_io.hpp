@@ -197,6 +197,7 @@ enum class Refusal : std::uint8_t {
   kReplyTooLarge = 8,    // the request was executed, but its reply is too large to send
   kRequestTooLarge = 9,  // nothing was appended: the request is too large to forward
   kRetry = 10,           // nothing was done: a key is locked, or has moved to another shard
+  kPaused = 11,          // nothing was read: the local replica is paused; never sent to a peer
 };
 
 [[nodiscard]] constexpr bool is_outcome_unknown(Refusal refusal) {

@@ -669,6 +669,7 @@ struct GroupStatus {
   std::uint64_t data_size_bytes = 0;      // size of the replica; sent only while the disk is low
   std::vector<NodeId> paused_nodes = {};  // the members to which this leader sends no entries
   bool needs_low_disk = false;            // this leader can commit only with the help of a low disk
+  Index user_change_index = {};           // a paused member must apply this to know all ACL users
 
   friend bool operator==(const GroupStatus&, const GroupStatus&) = default;
 };

@@ -179,7 +179,7 @@ class ReplicatedStore {
   // Returns the ACL users that have changed since the last call.
   [[nodiscard]] virtual ChangedUsers take_changed_users() = 0;
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
-  // caught up with the log for the first time.
+  // caught up with the log for the first time. A node with a low disk can miss later changes.
   [[nodiscard]] virtual bool has_loaded_acl_users() = 0;
   // Returns a view of the group's rows that never reads the disk. Looking up a row that is not
   // cached returns kNotInMemory.

@@ -302,6 +302,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns whether this node knows all ACL users of the cluster. A new node must first learn a
   // current commit index from the leader, and apply its log up to that index.
   [[nodiscard]] bool has_loaded_acl_users() override {
+    if (environment_.disk_guard.lacks_user_changes()) return false;
     if (knows_all_acl_users_) return true;
     const raft::Raft& raft = environment_.groups.replica(kFirstDataGroup).raft();
     if (!acl_catch_up_index_ && raft.is_current()) acl_catch_up_index_ = raft.commit_index();
@@ -483,8 +484,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] std::optional<Leadership> find_remote_leadership(GroupId group) const override {
     return placement().find_remote_leadership(group);
   }
-  [[nodiscard]] bool is_replication_paused() const override {
-    return environment_.disk_guard.is_paused();
+  [[nodiscard]] bool is_replication_paused(GroupId group) const override {
+    return environment_.disk_guard.is_paused(group);
   }
   [[nodiscard]] Index reported_commit_index(GroupId group) const override {
     return placement().reported_commit_index(group);

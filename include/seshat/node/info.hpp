@@ -515,11 +515,12 @@ class LiveNodeStatusView final : public NodeStatusView {
                                 id_and_replica.second->raft().leader() == NodeId{};
                        });
   }
-  [[nodiscard]] bool is_partitioned() const override {
+  [[nodiscard]] bool is_cut_off() const override {
     const raft::Raft& raft = components_.local_member.raft();
-    return raft.leader() == NodeId{} &&
-           components_.clock.now_ms() >
-               raft.leaderless_since_ms() + 5 * raft.config().election_timeout_max_ms;
+    const std::uint64_t timeout_ms = 5 * raft.config().election_timeout_max_ms;
+    return components_.disk_guard.paused_for_ms() > timeout_ms ||
+           (raft.leader() == NodeId{} &&
+            components_.clock.now_ms() > raft.leaderless_since_ms() + timeout_ms);
   }
   [[nodiscard]] NodeId leader(GroupId group) const override {
     return components_.local_member.placement().leader(group);

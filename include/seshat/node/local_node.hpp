@@ -51,9 +51,9 @@ class NodeStatusView {
   [[nodiscard]] virtual bool is_awaiting_self_election() const = 0;
   // Describes what this node waits for before it can serve clients. Returns "" if it is ready.
   [[nodiscard]] virtual std::string startup_wait_reason() const = 0;
-  // Returns whether this node seems partitioned from the cluster. This means that it has not known
-  // the system group's leader for five election timeouts.
-  [[nodiscard]] virtual bool is_partitioned() const = 0;
+  // Returns whether this node has missed the cluster's writes for five election timeouts. Either it
+  // has not known the system group's leader, or it was paused because its disk is low.
+  [[nodiscard]] virtual bool is_cut_off() const = 0;
   // Returns the group's leader, or 0 if it is unknown.
   [[nodiscard]] virtual NodeId leader(GroupId group) const = 0;
   [[nodiscard]] virtual const Clock& clock() const = 0;

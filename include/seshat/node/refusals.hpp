@@ -77,6 +77,10 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kRequestTooLarge:
       return "ERR request too large for another node: it needs the cluster version 1.1, and more "
              "limits.max_memory_per_write_mb on all nodes; nothing was done";
+    case Refusal::kPaused:
+      return format_error(ErrorCode::kTryAgain,
+                          "this node lacks recent writes, because its disk is low; use another "
+                          "node, or enlarge the disk");
     case Refusal::kRetry:
       return std::string(kv::kKeyLockedOrMovingError);
     case Refusal::kNoQuorum:

@@ -192,8 +192,13 @@ class Shard final : public Group {
   [[nodiscard]] ChangedKeys take_changed_keys();
   void stop_tracking_changed_keys() { state_machine_.changed_key_reports().disable_reporting(); }
   [[nodiscard]] ChangedUsers take_changed_users() {
-    return state_machine_.user_change_queue().take_changes();
+    ChangedUsers changes = state_machine_.user_change_queue().take_changes();
+    if (!changes.users.empty() || changes.lists_all_users)
+      user_change_index_ = raft().commit_index();
+    return changes;
   }
+  // Returns an index at or after the last change of users that take_changed_users() has returned.
+  [[nodiscard]] Index user_change_index() const { return user_change_index_; }
   // Returns the storage number of each Redis database. RocksDB keys contain this number instead of
   // the index that SELECT uses.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
@@ -310,6 +315,7 @@ class Shard final : public Group {
   ApplyLagTracker apply_lag_tracker_;
   CommitStallDetector commit_stall_detector_;
   Index last_index_at_startup_;
+  Index user_change_index_;
   // When client caches were last known to be fresh: this node was caught up with the leader, or it
   // invalidated all cached keys.
   std::uint64_t client_caches_fresh_at_ms_ = 0;

@@ -315,6 +315,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
+  void lock_out_cluster_users();
   [[nodiscard]] bool exceeds_shutdown_idle_timeout(const Client& client) const {
     return now_ms() >= client.last_io_at_ms + kShutdownIdleTimeoutMs;
   }
@@ -463,7 +464,7 @@ inline void Clients::apply_config(const Config& config) {
 
 inline void Clients::on_acl_users_changed() {
   const bool is_awaiting_users = access_control_.users.is_awaiting_cluster_users();
-  const bool are_users_loaded = !is_awaiting_users || dependencies_.store.has_loaded_acl_users();
+  const bool are_users_loaded = dependencies_.store.has_loaded_acl_users();
   ChangedUsers changed_users = dependencies_.store.take_changed_users();
   if (!changed_users.empty()) {
     if (changed_users.key_event_letters)
@@ -471,7 +472,10 @@ inline void Clients::on_acl_users_changed() {
     access_control_.users.apply_cluster_user_changes(std::move(changed_users), all_commands());
     refresh_permissions();
   }
-  if (!is_awaiting_users) return;
+  if (!is_awaiting_users) {
+    if (!are_users_loaded) lock_out_cluster_users();
+    return;
+  }
   if (are_users_loaded) {
     access_control_.users.mark_cluster_users_loaded();
     for (const ClientPtr& client : connected_clients())
@@ -484,6 +488,14 @@ inline void Clients::on_acl_users_changed() {
       std::exchange(access_control_.should_wait_for_acl_users,
                     !are_users_loaded && now_ms() < acl_users_load_deadline_ms_);
   if (was_waiting_for_users && !access_control_.should_wait_for_acl_users) resume_paused_clients();
+}
+
+// Disconnects and refuses the cluster's users, because their rights may have been revoked.
+inline void Clients::lock_out_cluster_users() {
+  dependencies_.logger.warn("refuses clients until it has caught up, because users have changed");
+  access_control_.users.restrict_until_cluster_users_loaded(all_commands());
+  for (const ClientPtr& client : connected_clients()) client->connection.close_if_cluster_user();
+  refresh_permissions();
 }
 
 inline void Clients::refresh_permissions() {

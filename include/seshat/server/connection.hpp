@@ -197,6 +197,10 @@ class Connection {
   void recheck_login_after_acl_load() {
     connection_commands::recheck_login_after_acl_load(session_, access_control_);
   }
+  // Closes the connection after its pending replies, unless its user is from client.acl_file.
+  void close_if_cluster_user() {
+    if (!access_control_.users.is_from_acl_file(session_.user)) session_.close_after_reply = true;
+  }
   // Records that the client has shut down its sending side or has disconnected.
   void on_input_eof() { in_flight_requests_.on_end_of_input(); }
   // Sends MONITOR output, after all pending replies.

@@ -148,8 +148,8 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
         std::exchange(access.should_wait_for_leader, node_->update_pending_elections());
     if (was_waiting_for_leader && !access.should_wait_for_leader) clients_->resume_paused_clients();
   }
-  // Disconnects blocked and subscribed clients during a network partition. They send no requests,
-  // so they would not notice the partition otherwise.
+  // Disconnects blocked and subscribed clients while this node gets no writes. They send no
+  // requests, so they would not notice that otherwise.
   void disconnect_blocked_and_subscribed_clients() {
     Session placeholder_session;
     const std::uint64_t disconnected_count = kill_sessions(
@@ -158,7 +158,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
         },
         placeholder_session);
     if (disconnected_count != 0)
-      logger_.warn("disconnects clients that wait or subscribe, because it has no leader",
+      logger_.warn("disconnects clients that wait or subscribe: it has no leader, or a low disk",
                    {{"clients", disconnected_count}});
   }
 
@@ -574,7 +574,7 @@ inline void RedisServer::tick() {
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();
   clients_->close_expired_lingering_clients();
-  if (node_->status_view().is_partitioned() && disconnect_rate_limiter_.try_acquire(now_us()))
+  if (node_->status_view().is_cut_off() && disconnect_rate_limiter_.try_acquire(now_us()))
     disconnect_blocked_and_subscribed_clients();
   shut_down_after_in_process_requests();
   if (is_shutting_down) tick_shutdown();

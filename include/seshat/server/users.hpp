@@ -77,7 +77,7 @@ class Users {
     for (const auto& [name, user] : users) set_account(acl_file_accounts_, name, user, commands);
   }
 
-  // Restricts access until a new node has loaded the cluster's ACL users. Those users can't log in
+  // Restricts access until this node has the cluster's current ACL users. Those users can't log in
   // yet, and the default user may only query the node's state. mark_cluster_users_loaded() lifts
   // the restriction.
   void restrict_until_cluster_users_loaded(CommandTable commands) {
@@ -86,16 +86,20 @@ class Users {
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
         "+info +lastsave +ping +readonly +readwrite +role +select +sentinel +seshat.members "
         "+seshat.status +time";
-    restricted_default_account_ = Account{
-        acl::default_user(), std::make_shared<const Permissions>(
-                                 *Permissions::from_rules_text(kRestrictedAclRules, commands))};
+    ++change_count_;
+    acl::User user = acl::default_user();
+    user.is_enabled = default_account().user.is_enabled;
+    user.accepts_any_password = default_account().user.accepts_any_password;
+    restricted_default_account_ =
+        Account{std::move(user), std::make_shared<const Permissions>(
+                                     *Permissions::from_rules_text(kRestrictedAclRules, commands))};
   }
   // Undoes restrict_until_cluster_users_loaded().
   void mark_cluster_users_loaded() {
     ++change_count_;
     restricted_default_account_.reset();
   }
-  // Returns whether access is restricted because this new node still waits for its cluster's users.
+  // Returns whether access is restricted because this node still waits for its cluster's users.
   [[nodiscard]] bool is_awaiting_cluster_users() const {
     return restricted_default_account_.has_value();
   }

@@ -329,9 +329,9 @@ TEST_CASE("requests of newcomers wait if the node will know its users soon", "[a
 }
 
 TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]") {
-  Node node;
-  AccessControl& access = node.server.access;
-  const auto come_in = [&](std::string_view password, std::string_view rule) {
+  const auto come_in = [](std::string_view password, std::string_view rule) {
+    Node node;
+    AccessControl& access = node.server.access;
     access.default_user_password = password;
     access.users.restrict_until_cluster_users_loaded(all_commands());
     Client client(node);
@@ -344,10 +344,7 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
     access.users.apply_cluster_user_changes(changed, all_commands());
     access.users.mark_cluster_users_loaded();
     client.connection.recheck_login_after_acl_load();
-    const std::string reply = client.ask("DBSIZE");
-    node.clients.clear();
-    node.server.sessions.clear();
-    return reply;
+    return client.ask("DBSIZE");
   };
   CHECK(come_in("", "on") == ":0\r\n");
   CHECK(come_in("", ">pw") == "-NOAUTH Authentication required.\r\n");
@@ -356,6 +353,20 @@ TEST_CASE("a newcomer stays only if the default user needs no password", "[acl]"
   CHECK(come_in("s3cret", "off") == "-NOAUTH Authentication required.\r\n");
   CHECK(come_in("s3cret", "-dbsize") ==
         "-NOPERM User default has no permissions to run the 'dbsize' command\r\n");
+}
+
+TEST_CASE("a node that has missed changes of users still hides its state from strangers", "[acl]") {
+  Node node;
+  acl::User user = acl::default_user();
+  const std::vector<std::string_view> rules = {GENERATE("off", ">pw")};
+  CHECK_FALSE(acl::apply_user_rules(user, rules));
+  ChangedUsers changed;
+  changed.users.emplace("default", user);
+  node.server.access.users.apply_cluster_user_changes(changed, all_commands());
+  node.server.access.users.restrict_until_cluster_users_loaded(all_commands());
+  Client client(node);
+  CHECK_THAT(client.ask("AUTH default pw"), StartsWith("-LOADING "));
+  CHECK_THAT(client.ask("INFO"), StartsWith("-NOAUTH "));
 }
 
 TEST_CASE("the commands of a transaction are checked, and again by EXEC", "[acl]") {

@@ -48,8 +48,8 @@ class ForwardingHost {
   [[nodiscard]] virtual std::optional<Leadership> find_remote_leadership(GroupId /*group*/) const {
     return std::nullopt;
   }
-  // Returns whether some leader sends this node no entries, because its disk is low.
-  [[nodiscard]] virtual bool is_replication_paused() const { return false; }
+  // Returns whether the group's leader sends this node no entries, because its disk is low.
+  [[nodiscard]] virtual bool is_replication_paused(GroupId /*group*/) const { return false; }
   // Returns a recent commit index of a group that has no replica on this node.
   [[nodiscard]] virtual Index reported_commit_index(GroupId /*group*/) const { return {}; }
 

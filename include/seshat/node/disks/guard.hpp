@@ -50,10 +50,12 @@ class DiskGuard {
         follow(id, state);
       }
       limit_log(id, state);
-      is_paused_ = is_paused_ || std::ranges::count(state.paused_nodes, self()) != 0;
+      is_paused_ = is_paused_ || is_paused(state);
     }
-    if (is_paused_ && !was_paused)
+    if (is_paused_ && !was_paused) {
+      paused_since_ms_ = environment_.clock.now_ms();
       environment_.logger.warn("gets no more writes until its disk has room: enlarge the disk");
+    }
     if (was_paused && !is_paused_) environment_.logger.info("gets writes again");
   }
   // A new leader must pause its followers before it sends them their backlog.
@@ -61,6 +63,19 @@ class DiskGuard {
 
   // Returns whether a leader has paused a replica on this node.
   [[nodiscard]] bool is_paused() const { return is_paused_; }
+  [[nodiscard]] bool is_paused(GroupId group) const {
+    const auto found = states_.find(group);
+    return found != states_.end() && is_paused(found->second);
+  }
+  [[nodiscard]] std::uint64_t paused_for_ms() const {
+    return is_paused_ ? environment_.clock.now_ms() - paused_since_ms_ : 0;
+  }
+  // Returns whether ACL users have changed during a pause, and this node lacks that change.
+  [[nodiscard]] bool lacks_user_changes() const {
+    return missed_user_change_index_ != Index{} &&
+           environment_.groups.replica(kFirstDataGroup).raft().last_applied() <
+               missed_user_change_index_;
+  }
   // Returns whether `group` can commit only with the help of a low disk.
   [[nodiscard]] bool needs_low_disk(GroupId group) const {
     const auto found = states_.find(group);
@@ -93,6 +108,7 @@ class DiskGuard {
       if (group.role != raft::Role::kLeader) continue;
       group.paused_nodes = states_[group.group].paused_nodes;
       group.needs_low_disk = states_[group.group].needs_low_disk;
+      group.user_change_index = states_[group.group].user_change_index;
     }
   }
 
@@ -116,12 +132,16 @@ class DiskGuard {
     // The last decisions of the group's leader
     std::vector<NodeId> paused_nodes;
     bool needs_low_disk = false;
+    Index user_change_index = {};  // only on the leader, and only while it has paused a node
 
     std::uint64_t none_paused_at_ms = 0;
     LeaderState leader;
   };
 
   [[nodiscard]] NodeId self() const { return environment_.local_member.id(); }
+  [[nodiscard]] bool is_paused(const GroupState& state) const {
+    return std::ranges::count(state.paused_nodes, self()) != 0;
+  }
   [[nodiscard]] const NodeStatus* status_of(NodeId node) const {
     const auto* report = environment_.local_member.peer_statuses().last_status_report(node);
     return report != nullptr ? &report->status : nullptr;
@@ -143,13 +163,15 @@ class DiskGuard {
            !environment_.local_member.placement().is_any_disk_low();
   }
 
-  void follow(GroupId group, GroupState& state) const {
+  void follow(GroupId group, GroupState& state) {
     if (has_nothing_to_do(state)) return;
     const GroupStatus* report =
         status_of(environment_.local_member.placement().leader(group), group);
     // A pause outlasts an election, so that the node does not seem ready for a moment.
     if (report != nullptr && report->role == raft::Role::kLeader) {
       state.paused_nodes = report->paused_nodes;
+      if (is_paused(state))
+        missed_user_change_index_ = std::max(missed_user_change_index_, report->user_change_index);
     } else if (!environment_.storage.disk_low()) {
       state.paused_nodes.clear();
     }
@@ -170,9 +192,14 @@ class DiskGuard {
       replica.request_leadership_transfer(disks.better_leader());
     if (replica.group() == kSystemGroup) return;
     std::vector<NodeId> paused_nodes = pause_followers(replica, disks, leader);
-    if (paused_nodes == state.paused_nodes && disks.needs_low_disk() == state.needs_low_disk)
+    const Index user_change_index = replica.group() == kFirstDataGroup && !paused_nodes.empty()
+                                        ? environment_.groups[kFirstDataGroup].user_change_index()
+                                        : Index{};
+    if (paused_nodes == state.paused_nodes && disks.needs_low_disk() == state.needs_low_disk &&
+        user_change_index == state.user_change_index)
       return;
     state.paused_nodes = std::move(paused_nodes);
+    state.user_change_index = user_change_index;
     state.needs_low_disk = disks.needs_low_disk();
     has_new_decision_ = true;
   }
@@ -258,6 +285,8 @@ class DiskGuard {
   const Environment environment_;
   std::map<GroupId, GroupState> states_;
   bool is_paused_ = false;
+  std::uint64_t paused_since_ms_ = 0;
+  Index missed_user_change_index_ = {};
   bool has_new_decision_ = false;  // since the last status
   bool was_reported_low_ = false;
   std::uint64_t reported_free_bytes_ = 0;

@@ -27,10 +27,10 @@ namespace seshat::connection_commands {
 
 // The Redis version that Seshat reports. Clients use it to decide which commands they can send.
 inline constexpr std::string_view kRedisVersion = "7.4.7";
-// The error for a failed login on a new node that has not loaded the cluster's ACL users yet.
+// The error for a failed login on a node that has not loaded the cluster's ACL users yet.
 inline constexpr std::string_view kUsersNotLoadedError =
-    "LOADING this node is new and does not have the data and the users of its cluster yet; try "
-    "again, or ask another node";
+    "LOADING this node does not have the data and the users of its cluster yet, because it is new "
+    "or its disk is low; try again, or ask another node";
 
 // ---- CLIENT LIST, ACL LOG -----------------------------------------------------------------------
 
