@@ -16,7 +16,9 @@ from .copies_test import CALM, Writer, restart
 from .users_test import PASSWORD, add
 
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
-RELEASES = ["1.0.0", "1.1.0"]
+RELEASES = ["1.0.0", "1.1.0", "1.2.0"]
+BACKUPS_WITH_SQL = RELEASES[:2]  # SQL adds 7 MB, so add a release only if it changes that part of the format
+SEPARATE = b"a string with a row of its own" * 200
 YEAR_2200 = 7258118400
 LARGE = range(2000)  # a collection of this size has a row for each element
 LIBRARY = "#!lua name=kept\nredis.register_function('answer', function() return 42 end)"
@@ -89,7 +91,11 @@ def keep_data():
         node = cluster.await_healthy()
         fill(node)
         same(node.redis("SETRANGE", "paged", 50_000, "end"), 50_003)
-        done(node.seshat("backup", node.disk / "backup"))
+        same(node.redis("SET", "separate", SEPARATE), b"OK")
+        same(node.redis("CONFIG", "SET", "notify-keyspace-events", "xE"), b"OK")
+        done(node.seshat("compact"))  # writes a blob file
+        same(node.redis("SET", "unflushed", SEPARATE), b"OK")
+        done(node.seshat("backup", node.disk / "backup", "--without-sql"))
         servers = node.servers()
         node.kill()
         require(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in servers), "PostgreSQL has ended")
@@ -120,9 +126,14 @@ def test_data_of_releases(release):
         cluster.write_configs()
         node.start()
         for is_restored in False, True:
+            has_tables = has_sql and (not is_restored or release in BACKUPS_WITH_SQL)
             if is_restored:
-                restore(node, has_sql)
-            check(cluster) if has_sql else check_keys(node)
+                restore(node, has_tables)
+            check(cluster) if has_tables else check_keys(node)
+            if release in RELEASES[2:]:
+                same([node.redis("GET", key) for key in ("separate", "unflushed")], [SEPARATE] * 2)
+                if not is_restored:
+                    same(plain(replies(node, ["CONFIG GET notify-keyspace-events"])[0])[1], "xE")
             if release != "1.0.0":
                 same(node.redis("GET", "paged"), bytes(50_000) + b"end")
             if release != "1.0.0" or not is_restored:  # a backup of 1.0 has no users
