@@ -34,7 +34,8 @@ class StateMachine {
   virtual ~StateMachine() = default;
   // Runs a committed command, and returns the reply for its proposer. Every member runs every
   // command, and again after a restart. So use only the command and the state: no clock, no random
-  // number, no I/O. If the command is invalid, say so in the reply.
+  // number, no I/O. If the command breaks your rules, say so in the reply. Throw only if you can't
+  // decode it, so never propose a client's raw bytes.
   virtual std::string apply(std::string_view command) = 0;
   // Returns the whole state as bytes.
   [[nodiscard]] virtual std::string save() const = 0;
