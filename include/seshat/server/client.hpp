@@ -184,6 +184,16 @@ struct Client final : ClientSocket {
     return false;
 #endif
   }
+  // A client that closes without reading its replies causes a reset. Its remaining writes still run,
+  // as in Redis. Returns false if `error` is no reset, or no write is in flight.
+  [[nodiscard]] bool try_treat_as_end_of_input(const asio::error_code& error) {
+    const bool is_reset =
+        error == asio::error::connection_reset || error == asio::error::broken_pipe;
+    if (!is_reset || is_closed || !connection.has_write_in_flight()) return false;
+    has_received_eof = true;
+    connection.on_input_eof();
+    return true;
+  }
   // Returns whether the input buffer or the socket has unprocessed bytes from the client.
   [[nodiscard]] bool has_unprocessed_input() const {
     asio::error_code ignored;
@@ -199,6 +209,10 @@ struct Client final : ClientSocket {
     if (std::exchange(sent_bytes_at_idle_check, sent_bytes_now) != sent_bytes_now)
       last_io_at_ms = now_ms;
     return now_ms - std::min(last_io_at_ms, now_ms);
+  }
+  void log_tls_failure_if_any(ServerStats& stats, const Logger& logger) const {
+    const std::string reason = tls ? tls->failure_reason() : std::string();
+    if (!is_closed && !reason.empty()) log_tls_error(reason, stats, logger);
   }
   void log_tls_error(std::string_view reason, ServerStats& stats, const Logger& logger) const {
     const bool is_in_handshake = !tls->is_established();

@@ -321,19 +321,10 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
   void begin_lingering_close(const ClientPtr& client);
-  // Closes a connection after a failed read or write, and logs the TLS error, if any. A client that
-  // closes without reading its replies causes a reset. Its remaining writes still run, as in Redis.
+  // Ends a connection after a failed read or write.
   void handle_io_error(const ClientPtr& client, const asio::error_code& error) {
-    const bool is_reset =
-        error == asio::error::connection_reset || error == asio::error::broken_pipe;
-    if (is_reset && !client->is_closed && client->connection.has_write_in_flight()) {
-      client->has_received_eof = true;
-      client->connection.on_input_eof();
-      return add_to_serve_queue(client);
-    }
-    const std::string tls_error = client->tls ? client->tls->failure_reason() : std::string();
-    if (!client->is_closed && !tls_error.empty())
-      client->log_tls_error(tls_error, control().stats, dependencies_.logger);
+    if (client->try_treat_as_end_of_input(error)) return add_to_serve_queue(client);
+    client->log_tls_failure_if_any(control().stats, dependencies_.logger);
     close(client);
   }
   void close(const ClientPtr& client);
