@@ -801,6 +801,14 @@ TEST_CASE("a cluster's secret is long enough, stands in one place, and is never 
   CHECK_THAT(line.problems.front().text(), StartsWith(file + ":2: cluster.secret: must be"));
 }
 
+TEST_CASE(
+    "two secrets on two lines of the setting get a warning, and a final line break does not") {
+  const std::string line = "0123456789abcdef\n";
+  CHECK(warnings_of_flags({}, {{"SESHAT_CLUSTER_SECRET", line}}).empty());
+  CHECK_THAT(warnings_of_flags({}, {{"SESHAT_CLUSTER_SECRET", line + line}}),
+             ContainsSubstring("separate secrets with a space") && !ContainsSubstring("0123"));
+}
+
 TEST_CASE("an error about the clients' password does not show it") {
   const TemporaryDir dir;
   const std::string file = dir.write("seshat.toml", "[client]\nrequirepass = 90817263\n");

@@ -468,6 +468,11 @@ class ConfigValidator {
       add_error("cluster.secret", "cluster.secret_file",
                 "must not be set together with cluster.secret_file");
     }
+    // No error: `openssl rand -base64 64` makes such a secret, and 1.1 has accepted it.
+    if (secret.find('\n') < secret.find_last_not_of('\n')) {
+      add_warning("cluster.secret", "",
+                  "has several lines, which count as one secret; separate secrets with a space");
+    }
     // While the secret is being replaced, the setting has several, separated by spaces.
     const std::vector<std::string_view> secrets = split(secret, " ");
     const auto is_valid = [](std::string_view each) { return !secret_validation_error(each); };
