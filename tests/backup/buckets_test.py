@@ -118,7 +118,8 @@ def test_the_least_rights_and_broken_connections(start_cluster, open_storage, sc
     assert "last backup: " in done(node.seshat("status"))
     storage.relay.cuts = {"up": 2, "down": 3}
     await_next_backup()
-    assert "The newest backup is complete" in refused(node.seshat("backup", storage.url, *EVERY, "--keep", 1))
+    rotation = node.seshat("backup", storage.url, *EVERY, "--keep", 1)
+    assert rotation.returncode == 6 and "The newest backup is complete" in rotation.stderr
     assert f": {size_mb * 20:,} keys" in done(seshat("backup", "verify", storage.url))
     assert storage.relay.cuts == {"up": 0, "down": 0}
     storage.allow_deletes()

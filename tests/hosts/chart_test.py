@@ -68,6 +68,7 @@ def test_the_values_of_a_site_reach_all_pods_but_no_selector():
         assert spec["template"]["metadata"]["labels"]["tier"] == "data" and "runAsUser" not in pod["securityContext"]
         assert (pod.get("serviceAccountName") == "seshat") == ({"name": "wal"} in pod.get("volumes", [])) == (not is_hook)
     assert specs["seshat"]["template"]["spec"]["containers"][0]["livenessProbe"]["periodSeconds"] == 77
+    assert specs["seshat-backup"]["podFailurePolicy"]["rules"][0]["onExitCodes"]["values"] == [6]
     (scrape,) = next(each for each in objects if each["kind"] == "PodMonitor")["spec"]["podMetricsEndpoints"]
     assert (scrape["scheme"], scrape["basicAuth"]["password"]["name"]) == ("https", "seshat-prometheus")
 

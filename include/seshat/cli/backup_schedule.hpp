@@ -212,7 +212,9 @@ class BackupScheduler {
     }
     if (exit_code != kDone || options_.backups_to_keep == 0) return exit_code;
     const Result<void> deletion_result = delete_old_backups();
-    return deletion_result ? kDone : report_failure(deletion_result.error().text);
+    if (deletion_result) return kDone;
+    return detail::report_failure(options_, {kNotDeleted, deletion_result.error().text}, out_,
+                                  err_);
   }
 
   // Fetches the cluster's id and node addresses, and sets `cluster_suffix_`. If the ACL user is not

@@ -26,6 +26,7 @@ enum ExitCode : int {
   kNotReachable = 3,  // no node could be reached; nothing was done
   kInProgress = 4,    // the operation has not completed, but may still take effect
   kOutputLost = 5,    // the operation succeeded, but its output could not be written
+  kNotDeleted = 6,    // the backup is complete, but old backups or old WAL could not be deleted
 };
 
 struct Subcommand {
@@ -439,6 +440,7 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
     "no node could be reached; nothing was changed",
     "not done yet, but it may still happen: repeat the command",
     "done, but the output could not be written",
+    "the backup is complete, but old backups or old WAL could not be deleted",
 });
 
 [[nodiscard]] inline bool accepts_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {

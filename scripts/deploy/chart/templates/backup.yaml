@@ -14,6 +14,9 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
+      # The backup is complete, and only a deletion has failed. Each retry would store another copy.
+      podFailurePolicy:
+        rules: [{action: FailJob, onExitCodes: {containerName: backup, operator: In, values: [6]}}]
       # A backup that hangs would prevent all later ones.
       activeDeadlineSeconds: 43200
       template:
