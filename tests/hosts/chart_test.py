@@ -58,7 +58,8 @@ def render(values):
 
 def test_the_values_of_a_site_reach_all_pods_but_no_selector():
     values = ("commonLabels.team=shop,podLabels.tier=data,podSecurityContext.runAsUser=null,serviceAccount.create=true,backup.to=s3://bucket/kv,"
-              "networkPolicy.enabled=true,monitoring.enabled=true,tls.clients.secret=tls,extraVolumes[0].name=wal,livenessProbe.periodSeconds=77")  # fmt: skip
+              "networkPolicy.enabled=true,monitoring.enabled=true,tls.clients.secret=tls,extraVolumes[0].name=wal,livenessProbe.periodSeconds=77,"
+              "backup.extraArgs={--archive,/mnt/wal}")  # fmt: skip
     objects = [each for each in yaml.safe_load_all(render(values)) if each]
     assert all(each["metadata"]["labels"]["team"] == "shop" and "shop" not in str(each.get("spec", {}).get("selector")) for each in objects)
     specs = {each["metadata"]["name"]: each["spec"].get("jobTemplate", each)["spec"] for each in objects if each["kind"].endswith(("Set", "Job"))}
@@ -69,6 +70,7 @@ def test_the_values_of_a_site_reach_all_pods_but_no_selector():
         assert (pod.get("serviceAccountName") == "seshat") == ({"name": "wal"} in pod.get("volumes", [])) == (not is_hook)
     assert specs["seshat"]["template"]["spec"]["containers"][0]["livenessProbe"]["periodSeconds"] == 77
     assert specs["seshat-backup"]["podFailurePolicy"]["rules"][0]["onExitCodes"]["values"] == [6]
+    assert " --archive /mnt/wal " in " ".join(specs["seshat-backup"]["template"]["spec"]["containers"][0]["args"])
     (scrape,) = next(each for each in objects if each["kind"] == "PodMonitor")["spec"]["podMetricsEndpoints"]
     assert (scrape["scheme"], scrape["basicAuth"]["password"]["name"]) == ("https", "seshat-prometheus")
 

@@ -155,6 +155,8 @@ backup:
   schedule: "17 * * * *"
   # A number, or "all" if the credentials may not delete.
   keep: 24
+  # Further flags of `seshat backup`. With sql.archive_dir, [--archive, /mnt/wal] deletes old WAL.
+  extraArgs: []
   # A Secret with variables for rclone, such as AWS_ACCESS_KEY_ID (docs/backup.md).
   secret: ""
   # A PersistentVolumeClaim, which the job mounts at /backups.

@@ -31,7 +31,7 @@ spec:
           containers:
             - name: backup
               # The schedule decides, so a backup is always due.
-              args: {{ concat (list "backup" .to "--once" "--every" "1s" "--keep" (toString .keep)) (include "seshat.clientFlags" $ | splitList " ") | toJson }}
+              args: {{ concat (list "backup" .to "--once" "--every" "1s" "--keep" (toString .keep)) (.extraArgs | default list) (include "seshat.clientFlags" $ | splitList " ") | toJson }}
               resources: {{ toJson .resources }}
               {{- include "seshat.container" $ | nindent 14 }}
               {{- include "seshat.env" $ | nindent 14 }}
