@@ -39,7 +39,8 @@ spec:
     - {}
     {{- end }}
     - to: [{podSelector: {matchLabels: {{ $release }}}}]
-    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    # A policy sees the port of the DNS pod. In OpenShift, that is 5353.
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}, {port: 5353, protocol: UDP}, {port: 5353, protocol: TCP}]
     {{- range .extraEgress }}
     - {{ toJson . }}
     {{- end }}
