@@ -20,8 +20,10 @@ DATE = "2020-01-01T00:00:00Z"
 
 
 @contextlib.contextmanager
-def serve(handler, **state):
+def serve(handler, tls=None, **state):
     with http.server.ThreadingHTTPServer((HOST, 0), handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         vars(server).update(state)
         threading.Thread(target=server.serve_forever, args=[0.02]).start()
         try:

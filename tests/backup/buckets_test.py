@@ -7,6 +7,7 @@ import os
 import re
 import select
 import shutil
+import ssl
 import subprocess
 import time
 import urllib.parse
@@ -38,7 +39,6 @@ class Storage:
         self._folder, self._cleanup, self._set, self.url = folder, cleanup, monkeypatch.setenv, f"{scheme}://bucket/kv"
         self.relay = cleanup.enter_context(serve(Relay, cuts={"up": 0, "down": 0}))
         self._endpoint, (self.rights, self._delete), self.objects, self.parts = f"http://{HOST}:{self.relay.server_port}", rights_of(scheme), {}, {}
-        monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)  # rclone 1.60 fails with it
         self._set("RCLONE_CONFIG", str(folder / "rclone.conf"))
         self.relay.target_port = getattr(self, f"_start_{scheme}")()
 
@@ -130,6 +130,19 @@ def test_a_refused_upload_is_not_repeated_with_other_nodes(start_cluster, open_s
     node, storage = fill(start_cluster(3), 1), open_storage("s3")
     storage.rights.remove("s3:GetObject")  # rclone checks an object after its upload
     assert refused(node.seshat("backup", storage.url, *EVERY)).count("rclone has failed") == len(storage.objects) == 1
+
+
+def test_a_server_with_a_private_authority(start_cluster, open_storage, folder, cleanup, monkeypatch):
+    node, storage, tls = fill(start_cluster(1), 1), open_storage("s3"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    subprocess.run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:{HOST} -keyout tls.key -out tls.crt".split(),
+                   cwd=folder, capture_output=True, check=True)  # fmt: skip
+    tls.load_cert_chain(folder / "tls.crt", folder / "tls.key")
+    server = cleanup.enter_context(serve(S3, tls, rights=storage.rights, objects=storage.objects, parts=storage.parts))
+    monkeypatch.setenv("RCLONE_S3_ENDPOINT", f"https://{HOST}:{server.server_port}")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(folder / "tls.crt"))
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    done(node.seshat("backup", f"{storage.url}/file"))
+    assert ": 20 keys" in done(seshat("backup", "verify", f"{storage.url}/file"))
 
 
 def test_a_killed_backup_leaves_no_object(start_cluster, open_storage, folder):

@@ -53,10 +53,12 @@ class Rclone {
   [[nodiscard]] static Result<std::unique_ptr<Rclone>> start(std::vector<std::string> args) {
     // S3 allows 10,000 chunks per upload, so the default size would limit a backup to 48 GB. The
     // other variables avoid requests that need more rights: to create the bucket, or to set ACLs.
+    // rclone 1.60 fails if AWS_CA_BUNDLE is set, so Go's own variable takes its place.
     constexpr const char* kLaunchScript = R"(umask 077; set -a
       : ${RCLONE_S3_CHUNK_SIZE:=32M} ${RCLONE_S3_NO_CHECK_BUCKET:=true}
       : ${RCLONE_GCS_NO_CHECK_BUCKET:=true} ${RCLONE_GCS_BUCKET_POLICY_ONLY:=true}
       : ${RCLONE_AZUREBLOB_NO_CHECK_CONTAINER:=true}
+      : "${SSL_CERT_FILE:=$AWS_CA_BUNDLE}"; unset AWS_CA_BUNDLE
       exec rclone -q "$@")";
     for (std::string& arg : args) {
       Result<std::string> converted_arg = is_url(arg) ? url_to_rclone_path(arg) : arg;
