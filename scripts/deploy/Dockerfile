@@ -17,10 +17,10 @@ COPY . .
 RUN micromamba run --prefix /opt/conda make archive -j"$(awk '/^MemAvailable/ { print int($2 / 3e6) + 1 }' /proc/meminfo)"
 
 FROM debian:$DEBIAN-slim
-# A fixed id, so that volumes can belong to it. Other ids get the group 0 from `docker run --user`.
+# A fixed id, so that volumes can belong to it. A new volume gets this mode, so any id of `docker run --user` can write.
 RUN groupadd --gid 10001 seshat && \
     useradd --uid 10001 --gid 10001 --home-dir /var/lib/seshat --no-create-home seshat && \
-    install -d -m 770 -o seshat -g 0 /var/lib/seshat
+    install -d -m 1777 -o seshat -g seshat /var/lib/seshat
 # The node creates and runs its own database, so Debian's package must not create one.
 # initdb would crash where the machine has huge pages, but the container may not use them.
 ARG SQL=0

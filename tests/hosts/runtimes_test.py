@@ -55,7 +55,7 @@ def test_docker_run_and_compose(shell):
         return eventually(lambda: shell(f"{client} {command} || true").strip() == reply, PATIENCE_S / 3, 1)
 
     for flags, command, reply in ("", "SET key value", "OK"), ("--log-level debug", "GET key", "value"):
-        shell(f"docker run --detach --name {PROJECT} --user 2000 --volume {PROJECT}:/var/lib/seshat seshat:test {flags}")
+        shell(f"docker run --detach --name {PROJECT} --user 2000:2000 --volume {PROJECT}:/var/lib/seshat seshat:test {flags}")
         assert answers(f"docker exec {PROJECT} redis-cli", command, reply)
         assert shell(f"docker stop -t 60 {PROJECT}; docker wait {PROJECT}; docker rm {PROJECT}").split()[1] == "0"
 
