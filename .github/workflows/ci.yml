@@ -49,6 +49,15 @@ jobs:
       - run: make deps
       - run: make ${{ matrix.target }}
 
+  compose:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker compose --file scripts/deploy/compose.yaml up --wait  # it also compiles
+      - run: docker compose --file scripts/deploy/compose.yaml exec seshat-1 seshat status
+
   packages:
     if: github.ref_type == 'tag'
     needs: check
