@@ -72,6 +72,8 @@ jobs:
       - run: apt-get install -y --no-install-recommends debootstrap python3 && git config --global safe.directory "$PWD"
       - uses: mamba-org/setup-micromamba@v2
         with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
+      - run: |
+          grep -qx "appVersion: ${GITHUB_REF_NAME#v}" scripts/deploy/chart/Chart.yaml  # the chart installs this tag's image
       - run: make release
       - run: test -e "build/dist/seshat-${GITHUB_REF_NAME#v}.tar.gz"  # the tag names this version
       - uses: actions/upload-artifact@v4
