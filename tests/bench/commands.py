@@ -3,6 +3,7 @@
   scripts/bench commands                    everything, about 4 minutes
   scripts/bench commands --only small       small: requests a second, on keys with few elements
   scripts/bench commands --only large       large: processor time on each node, with a million elements
+  scripts/bench commands --only pipelines   pipelines: processor time of one node, beside Redis that syncs its AOF
   scripts/bench commands --rounds 3 --requests 50000
 
 redis-benchmark makes the load. In each round, SET and GET are measured again, right before the commands that are
@@ -40,6 +41,7 @@ SMALL = {
         ("LRANGE of 10", 0.8, "LRANGE ten 0 9"),
     ],
 }
+PIPELINED = ["SET", "GET", "HSET", "LPUSH", "ZADD"]  # tests of redis-benchmark
 MEMBERS = 1_000_000
 MOST_US = 100
 LARGE = [
@@ -106,8 +108,26 @@ def measure_large(cluster, options):
         print(f"{command + ', a million':30} {(time.monotonic() - began) * 1000:.1f} ms")
 
 
+def pipelined_cpu_us(server, command, count):
+    """Keys and members are chosen among 100,000."""
+    before = server.cpu_seconds()
+    subprocess.run(f"redis-benchmark -p {server.port} -r 100000 -c 20 -P 32 -n {count} -t {command}".split(), stdout=subprocess.DEVNULL, check=True)
+    return (server.cpu_seconds() - before) * 1e6 / count
+
+
+def measure_pipelines(options):
+    peers.RedisAof.check()
+    node = peers.Seshat(OUTPUT / "commands")
+    node.nodes = 1
+    with node, peers.RedisAof(OUTPUT / "commands-redis") as redis:
+        for command in PIPELINED:
+            rounds = [[pipelined_cpu_us(server, command, 6 * options.requests) for server in (node, redis)] for _ in range(options.rounds)]
+            ours, theirs = sorted(rounds, key=lambda pair: pair[0] / pair[1])[len(rounds) // 2]
+            print(f"{command + ' in a pipeline':30} {ours:5.1f} us, {ours / theirs:.1f} times that of Redis")
+
+
 def main(parser):
-    parser.add_argument("--only", choices=("small", "large"))
+    parser.add_argument("--only", choices=("small", "large", "pipelines"))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--requests", type=int, default=50_000)
     options = parser.parse_args()
@@ -115,3 +135,5 @@ def main(parser):
         if options.only in (None, name):
             with peers.Seshat(OUTPUT / "commands") as cluster:
                 measure(cluster, options)
+    if options.only in (None, "pipelines"):
+        measure_pipelines(options)
