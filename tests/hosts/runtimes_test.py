@@ -47,6 +47,7 @@ def shell(request, image, folder, cleanup):
     else:
         boot_flags = make_disk()
         environment["DOCKER_HOST"] = Guest(request.getfixturevalue("network"), boot_flags, file).start_docker()
+    cleanup.callback(lambda: print(run("compose logs --tail 40")))  # pytest shows it after a failure
     return run
 
 
