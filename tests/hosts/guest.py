@@ -60,7 +60,9 @@ class Guest:
         ip("tuntap add guest mode tap", "link set guest up", f"route add {ADDRESS} dev guest",
            *(f"route add {net} via {ADDRESS}" for net in ("10.88.0.0/24", "10.96.0.0/24")))  # fmt: skip
         drives = [word for file in images for word in ("-drive", f"file={file},format=raw,if=virtio,readonly=on")]
-        command = ["qemu-system-x86_64", "-accel", "kvm", "-accel", "tcg", "-cpu", "Westmere", "-smp", 2, "-m", "6G", "-nographic", "-no-reboot", *boot_flags,
+        # Some virtual machines have /dev/kvm without the processor's support. The guest does not boot with it.
+        kvm = ["-accel", "kvm"] if {"vmx", "svm"} & set(Path("/proc/cpuinfo").read_text().split()) else []
+        command = ["qemu-system-x86_64", *kvm, "-accel", "tcg", "-cpu", "Westmere", "-smp", 2, "-m", "6G", "-nographic", "-no-reboot", *boot_flags,
                    *drives, "-device", "virtio-rng-pci", "-nic", "tap,ifname=guest,script=no,downscript=no,model=virtio-net-pci"]  # fmt: skip
         self._qemu = network.cleanup.enter_context(Process(command, network.folder / "guest.log"))
         assert eventually(self._answers, PATIENCE_S, 1)
