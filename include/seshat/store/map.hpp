@@ -94,8 +94,11 @@ class ColumnFamilyMap final : public OrderedMap {
 
   [[nodiscard]] bool is_nonblocking() const { return read_tier_ != ReadTier::kDisk; }
 
-  // Visits the rows in [from, to). The scan uses a single iterator, so it sees one point in time
-  // even if `visit` skips ahead.
+  // Visits the rows in [from, to). The scan sees one point in time, even if `visit` skips ahead.
+  //
+  // A scan keeps its blocks out of the block cache, so that it displaces nothing. The exception is
+  // a scan of a snapshot that skips after every few rows, as in a small database next to a large
+  // one. It needs a block for each row, so it uses the cache as lookups do.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
     return scan_with_tombstone_callback(from, to, visit, nullptr);
@@ -110,13 +113,21 @@ class ColumnFamilyMap final : public OrderedMap {
     if (on_tombstone_run) options.max_skippable_internal_keys = kTombstoneRunLength;
     const rocksdb::Slice upper_bound = to_slice(to);
     options.iterate_upper_bound = &upper_bound;
-    const std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, column_family_));
+    std::unique_ptr<rocksdb::Iterator> iterator(db_->NewIterator(options, column_family_));
     std::string skip_to_key;
+    std::size_t row_count = 0;
+    std::size_t skip_count = 0;
     iterator->Seek(to_slice(from));
     while (iterator->Valid() || (on_tombstone_run && iterator->status().IsIncomplete())) {
       if (iterator->Valid()) {
         if (!visit(iterator->key().ToStringView(), iterator->value().ToStringView(), skip_to_key))
           return Lookup::kFound;
+        ++row_count;
+        if (!skip_to_key.empty() && ++skip_count == kSparseScanSkips &&
+            row_count <= kSparseScanMaxRows && options.snapshot != nullptr) {
+          options.fill_cache = true;
+          iterator.reset(db_->NewIterator(options, column_family_));
+        }
       } else {
         if (!iterator->GetProperty("rocksdb.iterator.internal-key", &skip_to_key).ok())
           return Lookup::kFailed;
@@ -139,6 +150,10 @@ class ColumnFamilyMap final : public OrderedMap {
   }
 
  private:
+  // A scan is sparse if it skips this often within its first rows.
+  static constexpr std::size_t kSparseScanSkips = 16;
+  static constexpr std::size_t kSparseScanMaxRows = 64;
+
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* column_family_ = nullptr;
   ReadTier read_tier_ = ReadTier::kDisk;

@@ -107,6 +107,26 @@ TEST_CASE("a small database has few slots, also after it was large", "[store]") 
   CHECK(rows.snapshot()->occupied_slots(2).count() == 20);
 }
 
+TEST_CASE("only a scan that skips most rows fills the block cache", "[store]") {
+  Rows rows;
+  for (int i = 10'000; i < 15'000; ++i) rows.change(std::to_string(i), std::string(200, 'x'));
+  while (rows.continue_flush()) {
+  }
+  REQUIRE(rows.db().Flush({}).ok());
+  const int rows_between_skips = GENERATE(1, 50);
+  int count = 0;
+  const auto visit = [&](std::string_view key, std::string_view, std::string& skip_to) {
+    if (++count % rows_between_skips == 0)
+      skip_to = std::to_string(std::stoi(std::string(key)) + 51);
+    return rows.db().Delete({}, "14947").ok();  // the snapshot still has this row
+  };
+  REQUIRE(rows.snapshot()->scan_with_skips("1", "2", visit) == Lookup::kFound);
+  CHECK(count == (rows_between_skips == 1 ? 99 : 2500));
+  std::uint64_t cached_bytes = 0;
+  REQUIRE(rows.db().GetIntProperty("rocksdb.block-cache-usage", &cached_bytes));
+  CHECK((cached_bytes > 200'000) == (rows_between_skips == 1));
+}
+
 TEST_CASE("a scan can stop among deleted rows, and has then seen all earlier ones", "[store]") {
   Rows rows;
   for (int i = 10'000; i < 13'000; ++i) rows.change(std::to_string(i), "");
