@@ -778,7 +778,10 @@ inline std::optional<ClusterMembership> ClusterChangeCoordinator::next_membershi
         membership_.make_join_reply(hello).status == CallStatus::kAccepted;
     auto next_record =
         is_join_still_valid ? membership_.membership_with_new_member(hello, time_ms) : std::nullopt;
-    if (next_record) return next_record;
+    if (next_record) {
+      requested_member_states_.erase(hello.node_id);  // it was meant for the id's former node
+      return next_record;
+    }
     pending_joins_.erase(pending_joins_.begin());
   }
   for (auto request = requested_member_states_.begin();

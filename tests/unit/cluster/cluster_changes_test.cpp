@@ -161,6 +161,13 @@ class Town {
     for (auto& call : std::exchange(calls_, {})) call();
     for (Group* group : {&system, &data}) group->settle();
   }
+  void read_records(std::uint64_t id) {
+    if (at(id).reads_nothing) return;
+    const std::vector<std::string>& applied = system.at(id).applied;
+    while (at(id).read < applied.size()) {
+      at(id).membership.set_record(records_[std::stoul(applied[at(id).read++])]);
+    }
+  }
   void run_for(std::uint64_t ms) {
     for (std::uint64_t passed = 0; passed < ms; passed += kTickMs) tick();
   }
@@ -224,13 +231,6 @@ class Town {
       at(id).has_voted = at(id).has_voted || group->raft(id).voted_for() != NodeId{};
       group->replica(id).set_may_vote(
           membership.may_vote(group == &system ? kSystemGroup : kFirstDataGroup, at(id).has_voted));
-    }
-  }
-  void read_records(std::uint64_t id) {
-    if (at(id).reads_nothing) return;
-    const std::vector<std::string>& applied = system.at(id).applied;
-    while (at(id).read < applied.size()) {
-      at(id).membership.set_record(records_[std::stoul(applied[at(id).read++])]);
     }
   }
   // Does what ClusterMetadataWriter::propose_next_change() does.
@@ -448,6 +448,21 @@ TEST_CASE("a wiped node is let in again after it was removed, and learns first (
   const CallReply welcome = town->join(node);
   REQUIRE(welcome.status == CallStatus::kAccepted);
   CHECK(welcome.membership->members.at(NodeId{node}).state == MemberState::kJoining);
+}
+
+TEST_CASE("a repeated leave does not remove the next node with the same id", "[changes]") {
+  const auto town = Town::founded(3);
+  const std::uint64_t node = town->follower();
+  town->cut_off({NodeId{node}});
+  town->wipe(node);
+  for (int i = 0; i < 1000 && town->state(node) != MemberState::kRemoved; ++i) {
+    town->ask(town->leader(), AdminAction::kLeave, node);
+    town->read_records(town->leader());  // a real node also reads between its ticks
+    if (town->state(node) != MemberState::kRemoved) town->tick();
+  }
+  REQUIRE(town->join(node).status == CallStatus::kAccepted);
+  town->run_for(5'000);
+  CHECK(town->state(node) == MemberState::kJoining);
 }
 
 // ---- Leave --------------------------------------------------------------------------------------
