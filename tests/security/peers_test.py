@@ -194,6 +194,24 @@ def test_the_secret_is_not_sent_inside_tls_either(folder, cleanup):
     assert not have_heard([tap], SECRET)
 
 
+def test_simultaneous_handshakes_and_reloads_do_not_crash_a_node(folder):
+    """only a newer gRPC than Debian's begins handshakes on several threads; scripts/newest-libraries has one"""
+    with contextlib.suppress(ssl.SSLWantReadError):
+        ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), sent := ssl.MemoryBIO(), server_hostname="any").do_handshake()
+    hello = sent.read()
+    with Node(1, folder, WITH_SECRET) as node:
+        await_writer([node])
+        for number in range(1000):
+            with contextlib.ExitStack() as stack:
+                callers = [stack.enter_context(socket.create_connection((HOST, node.peer_port), 30)) for _ in range(8)]
+                for caller in callers:
+                    caller.sendall(hello)
+                assert all(caller.recv(2) == TLS for caller in callers)
+            if number % 200 == 0:
+                node.process.send_signal(signal.SIGHUP)
+        assert node.stop(signal.SIGTERM) == 0
+
+
 def test_a_secret_works_whatever_the_clocks_say(folder, cleanup):
     nodes = founders(3, folder, WITH_SECRET)[:2]
     for node, years in zip(nodes, (-40, 100)):

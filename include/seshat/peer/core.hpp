@@ -186,6 +186,7 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   const PeerOptions options;  // as at startup; the next two members are current
   ReloadablePeerCredentials credentials;
   std::atomic<ClusterVersion> cluster_version;
+  ServerCertificates server_certificates{credentials};
   const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
   const std::uint64_t tick_interval_ms;
   // The idle time after which a stream sends a keepalive: just under half the liveness timeout.

@@ -34,6 +34,7 @@
 #endif
 
 #include <array>
+#include <chrono>
 #include <compare>
 #include <cstddef>
 #include <cstdlib>
@@ -43,6 +44,7 @@
 #include <set>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <type_traits>
 #include <utility>
 #include <vector>
@@ -64,10 +66,41 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
                                                           const PeerCredentials& credentials,
                                                           AuthMethod method,
                                                           grpc::ChannelArguments arguments);
+
+// Tells one gRPC server, before each handshake, whether its certificates have changed.
+//
+// New certificates make gRPC free its TLS context. A handshake that has just asked takes that
+// context without a lock, and newer versions of gRPC begin handshakes on several threads. So only
+// real changes are reported, and only after earlier handshakes have had time to take the context.
+class ServerCertificates {
+ public:
+  explicit ServerCertificates(const ReloadablePeerCredentials& credentials)
+      : credentials_(credentials) {}
+
+  // Returns the credentials if they were loaded since the last call, or else null. After a load, it
+  // may block all callers for kGracePeriod. Thread-safe.
+  [[nodiscard]] std::shared_ptr<const PeerCredentials> take_if_changed() {
+    const std::lock_guard lock(mutex_);
+    const auto current = credentials_.get();
+    const bool has_changed = std::exchange(reported_, current) != current;
+    if (has_changed) std::this_thread::sleep_until(last_call_at_ + kGracePeriod);
+    last_call_at_ = std::chrono::steady_clock::now();
+    return has_changed ? current : nullptr;
+  }
+
+ private:
+  static constexpr std::chrono::milliseconds kGracePeriod{250};
+
+  const ReloadablePeerCredentials& credentials_;
+  std::mutex mutex_;  // guards the members below
+  std::shared_ptr<const PeerCredentials> reported_;
+  std::chrono::steady_clock::time_point last_call_at_;
+};
+
 // Returns the credentials for the listener. Each new connection uses the current certificates.
-// `credentials` must outlive the server.
+// `certificates` must outlive the server.
 [[nodiscard]] std::shared_ptr<grpc::ServerCredentials> tls_server_credentials(
-    ReloadablePeerCredentials& credentials);
+    ServerCertificates& certificates);
 
 // Adds what `method` needs to a call that has not started yet.
 void add_call_metadata(grpc::ClientContext& context, const PeerCredentials& credentials,
@@ -146,11 +179,12 @@ class CApiServerCredentials<Base> final : public Base {
   grpc_server_credentials* const c_credentials_;
 };
 
-// Gives gRPC the current certificates before each handshake. Of two, gRPC shows the one with the
+// Gives gRPC any new certificates before a handshake. Of two, gRPC shows the one with the
 // name that the caller asks for (SNI), or else the first.
 inline grpc_ssl_certificate_config_reload_status fetch_certificates(
-    void* reloadable_credentials, grpc_ssl_server_certificate_config** config) {
-  const auto credentials = static_cast<ReloadablePeerCredentials*>(reloadable_credentials)->get();
+    void* certificates, grpc_ssl_server_certificate_config** config) {
+  const auto credentials = static_cast<ServerCertificates*>(certificates)->take_if_changed();
+  if (!credentials) return GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_UNCHANGED;
   const PeerSecurity& security = credentials->security;
   std::vector<grpc_ssl_pem_key_cert_pair> pairs;
   std::string authorities = security.ca_certificate;
@@ -167,11 +201,11 @@ inline grpc_ssl_certificate_config_reload_status fetch_certificates(
 }
 
 inline std::shared_ptr<grpc::ServerCredentials> tls_server_credentials(
-    ReloadablePeerCredentials& credentials) {
+    ServerCertificates& certificates) {
   return std::make_shared<CApiServerCredentials<>>(grpc_ssl_server_credentials_create_with_options(
       grpc_ssl_server_credentials_create_options_using_config_fetcher(
           GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY, &fetch_certificates,
-          &credentials)));
+          &certificates)));
 }
 
 inline void add_call_metadata(grpc::ClientContext& context, const PeerCredentials& credentials,

@@ -511,7 +511,7 @@ inline void GrpcListener::build_server() {
   };
   plaintext_acceptor_ = add_acceptor(grpc::InsecureServerCredentials());
   if (options.security.has_tls())
-    tls_acceptor_ = add_acceptor(tls_server_credentials(core_->credentials));
+    tls_acceptor_ = add_acceptor(tls_server_credentials(core_->server_certificates));
   builder.RegisterAsyncGenericService(&service_);
   core_->callback_queue = std::make_shared<CallbackQueue>(builder.AddCompletionQueue());
   // gRPC's keepalive closes dead connections. Streams also have a faster liveness check.

@@ -1,4 +1,4 @@
-// Explanations of gRPC's errors.
+// Certificates for gRPC, and explanations of its errors.
 #include "seshat/peer/credentials.hpp"
 
 #include <string>
@@ -47,6 +47,16 @@ TEST_CASE("what gRPC logs of a handshake says who it was, and the same each time
         "refused a node: the TLS handshake failed: Handshaking failed: "
         "UNKNOWN:something new");
   CHECK(other.remote_addr.empty());
+}
+
+TEST_CASE("gRPC gets the certificates once after each load, not for each handshake", "[peer]") {
+  ReloadablePeerCredentials credentials;
+  ServerCertificates certificates(credentials);
+  for (int load = 0; load < 2; ++load) {
+    REQUIRE(credentials.load({}));
+    CHECK(certificates.take_if_changed() == credentials.get());
+    CHECK(certificates.take_if_changed() == nullptr);
+  }
 }
 
 }  // namespace
