@@ -47,7 +47,8 @@ def shell(request, image, folder, cleanup):
     else:
         boot_flags = make_disk()
         environment["DOCKER_HOST"] = Guest(request.getfixturevalue("network"), boot_flags, file).start_docker()
-    cleanup.callback(lambda: print(run("compose logs --tail 40")))  # pytest shows it after a failure
+    # The whole logs, because only the first exit of a container shows its cause.
+    cleanup.callback(lambda: print(run("compose logs | sort -sk1,1; docker events --since 2h --until 0s --filter event=die --filter event=oom")))
     return run
 
 
@@ -70,6 +71,7 @@ def test_docker_run_and_compose(shell):
     shell("compose up --no-build --wait")
     assert answers(clients[0], "STRLEN large", "100000")
     assert answers("compose exec seshat-1", "seshat members | grep -c ' active '", "3")
+    assert shell("docker inspect --format '{{.RestartCount}}' $(compose ps --quiet)").split() == ["0"] * 3
 
 
 @pytest.fixture
