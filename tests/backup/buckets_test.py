@@ -140,7 +140,7 @@ def test_a_server_with_a_private_authority(start_cluster, open_storage, folder, 
     server = cleanup.enter_context(serve(S3, tls, rights=storage.rights, objects=storage.objects, parts=storage.parts))
     monkeypatch.setenv("RCLONE_S3_ENDPOINT", f"https://{HOST}:{server.server_port}")
     monkeypatch.setenv("AWS_CA_BUNDLE", str(folder / "tls.crt"))
-    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.setenv("SSL_CERT_FILE", "/etc/ssl/certs/ca-certificates.crt")  # as the archive does
     done(node.seshat("backup", f"{storage.url}/file"))
     assert ": 20 keys" in done(seshat("backup", "verify", f"{storage.url}/file"))
 

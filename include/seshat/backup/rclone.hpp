@@ -58,7 +58,7 @@ class Rclone {
       : ${RCLONE_S3_CHUNK_SIZE:=32M} ${RCLONE_S3_NO_CHECK_BUCKET:=true}
       : ${RCLONE_GCS_NO_CHECK_BUCKET:=true} ${RCLONE_GCS_BUCKET_POLICY_ONLY:=true}
       : ${RCLONE_AZUREBLOB_NO_CHECK_CONTAINER:=true}
-      : "${SSL_CERT_FILE:=$AWS_CA_BUNDLE}"; unset AWS_CA_BUNDLE
+      SSL_CERT_FILE=${AWS_CA_BUNDLE:-$SSL_CERT_FILE}; unset AWS_CA_BUNDLE
       exec rclone -q "$@")";
     for (std::string& arg : args) {
       Result<std::string> converted_arg = is_url(arg) ? url_to_rclone_path(arg) : arg;
