@@ -32,6 +32,7 @@
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/live_settings.hpp"
+#include "seshat/peer/grpc_log.hpp"
 #include "seshat/server.hpp"
 #include "seshat/sql/postgres/settings_check.hpp"
 #include "seshat/tls.hpp"
@@ -179,6 +180,7 @@ int run(int argc, char** argv) {
 int main(int argc, char** argv) {
   seshat::set_up_signal_handling();
   seshat::reserve_standard_fds();
+  seshat::peer_detail::start_abseil_log_capture();
   const int exit_code = run(argc, argv);
   return exit_code == 0 && !all_was_printed() ? seshat::cli::kOutputLost : exit_code;
 }

@@ -73,6 +73,7 @@
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/call.hpp"
 #include "seshat/peer/credentials.hpp"
+#include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/listener.hpp"
 #include "seshat/peer/network.hpp"

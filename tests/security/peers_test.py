@@ -1,6 +1,7 @@
 """What a program without the secret gets from the peer port, and how a running cluster changes its protection."""
 
 import contextlib
+import json
 import os
 import re
 import select
@@ -210,6 +211,17 @@ def test_simultaneous_handshakes_and_reloads_do_not_crash_a_node(folder):
             if number % 200 == 0:
                 node.process.send_signal(signal.SIGHUP)
         assert node.stop(signal.SIGTERM) == 0
+
+
+def test_a_failed_handshake_is_explained_in_the_format_of_the_log(folder):
+    context = ssl.create_default_context()
+    with Node(1, folder, WITH_SECRET, "--log.format=json") as node:
+        await_writer([node])
+        with socket.create_connection((HOST, node.peer_port), 30) as caller, pytest.raises(ssl.SSLCertVerificationError):
+            context.wrap_socket(caller, server_hostname="any")
+        assert eventually(lambda: "TLS handshake failed" in node.log.read_text())
+        assert node.stop(signal.SIGTERM) == 0
+    assert all(json.loads(line)["level"] for line in node.log.read_text().splitlines())
 
 
 def test_a_secret_works_whatever_the_clocks_say(folder, cleanup):

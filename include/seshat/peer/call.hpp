@@ -32,6 +32,7 @@
 #include "seshat/peer/codec.hpp"
 #include "seshat/peer/core.hpp"
 #include "seshat/peer/credentials.hpp"
+#include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
 

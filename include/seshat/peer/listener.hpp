@@ -33,6 +33,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/peer/call.hpp"
 #include "seshat/peer/credentials.hpp"
+#include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/incoming.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/port.hpp"

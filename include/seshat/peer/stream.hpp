@@ -29,6 +29,7 @@
 #include <utility>
 
 #include "seshat/peer/core.hpp"
+#include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/heartbeats.hpp"
 #include "seshat/peer/port.hpp"
 #include "seshat/peer/reactor.hpp"

@@ -3,6 +3,7 @@
 
 #include <string>
 
+#include "seshat/peer/grpc_log.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::credentials_test {
