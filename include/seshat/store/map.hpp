@@ -98,7 +98,8 @@ class ColumnFamilyMap final : public OrderedMap {
   //
   // A scan keeps its blocks out of the block cache, so that it displaces nothing. The exception is
   // a scan of a snapshot that skips after every few rows, as in a small database next to a large
-  // one. It needs a block for each row, so it uses the cache as lookups do.
+  // one. It needs a block for each row, so it uses the cache as lookups do, until it stops
+  // skipping.
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
     return scan_with_tombstone_callback(from, to, visit, nullptr);
@@ -123,9 +124,10 @@ class ColumnFamilyMap final : public OrderedMap {
         if (!visit(iterator->key().ToStringView(), iterator->value().ToStringView(), skip_to_key))
           return Lookup::kFound;
         ++row_count;
-        if (!skip_to_key.empty() && ++skip_count == kSparseScanSkips &&
-            row_count <= kSparseScanMaxRows && options.snapshot != nullptr) {
-          options.fill_cache = true;
+        if (!skip_to_key.empty()) ++skip_count;
+        if (options.snapshot && is_sparse_scan(row_count, skip_count) != options.fill_cache) {
+          if (skip_to_key.empty()) skip_to_key = iterator->key().ToString() + '\0';
+          options.fill_cache = !options.fill_cache;
           iterator.reset(db_->NewIterator(options, column_family_));
         }
       } else {
@@ -150,9 +152,11 @@ class ColumnFamilyMap final : public OrderedMap {
   }
 
  private:
-  // A scan is sparse if it skips this often within its first rows.
-  static constexpr std::size_t kSparseScanSkips = 16;
-  static constexpr std::size_t kSparseScanMaxRows = 64;
+  [[nodiscard]] static bool is_sparse_scan(std::size_t row_count, std::size_t skip_count) {
+    constexpr std::size_t kMinSkips = 4;
+    constexpr std::size_t kMaxRowsPerSkip = 4;
+    return skip_count >= kMinSkips && row_count <= kMaxRowsPerSkip * skip_count;
+  }
 
   rocksdb::DB* db_ = nullptr;
   rocksdb::ColumnFamilyHandle* column_family_ = nullptr;

@@ -113,18 +113,21 @@ TEST_CASE("only a scan that skips most rows fills the block cache", "[store]") {
   while (rows.continue_flush()) {
   }
   REQUIRE(rows.db().Flush({}).ok());
-  const int rows_between_skips = GENERATE(1, 50);
+  const auto [rows_between_skips, skips_end_at_row, row_count] =
+      GENERATE(table<int, int, int>({{1, 5000, 99}, {50, 5000, 2500}, {1, 20, 4000}}));
+  const auto skips_after = [every = rows_between_skips, end = skips_end_at_row](int row) {
+    return row % every == 0 && row <= end;
+  };
   int count = 0;
   const auto visit = [&](std::string_view key, std::string_view, std::string& skip_to) {
-    if (++count % rows_between_skips == 0)
-      skip_to = std::to_string(std::stoi(std::string(key)) + 51);
+    if (skips_after(++count)) skip_to = std::to_string(std::stoi(std::string(key)) + 51);
     return rows.db().Delete({}, "14947").ok();  // the snapshot still has this row
   };
   REQUIRE(rows.snapshot()->scan_with_skips("1", "2", visit) == Lookup::kFound);
-  CHECK(count == (rows_between_skips == 1 ? 99 : 2500));
+  CHECK(count == row_count);
   std::uint64_t cached_bytes = 0;
   REQUIRE(rows.db().GetIntProperty("rocksdb.block-cache-usage", &cached_bytes));
-  CHECK((cached_bytes > 200'000) == (rows_between_skips == 1));
+  CHECK((cached_bytes > 200'000) == (row_count == 99));
 }
 
 TEST_CASE("a scan can stop among deleted rows, and has then seen all earlier ones", "[store]") {
