@@ -56,7 +56,7 @@ inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 //
 // New certificates make gRPC free its TLS context. A handshake that has just asked takes that
 // context without a lock, and newer versions of gRPC begin handshakes on several threads. So only
-// real changes are reported, and only after earlier handshakes have had time to take the context.
+// reloads are reported, and only after earlier handshakes have had time to take the context.
 class ServerCertificates {
  public:
   explicit ServerCertificates(const ReloadablePeerCredentials& credentials)
