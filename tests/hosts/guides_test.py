@@ -73,13 +73,14 @@ def connection_of(client):
 
 @pytest.mark.long
 @pytest.mark.parametrize("client", QUEUES)
-def test_a_job_queue_survives_a_leader_that_closes_no_connection(network, folder, client):
+def test_a_job_queue_survives_a_leader_that_closes_no_connection(request, folder, client):
     def await_new_job():
         began = time.time()
         assert eventually(lambda: any(int(added) > began for added in re.findall(r"added at (\d+)", program.log.read_text())), 90, 0.2)
         return time.time() - began
 
     install_all()
+    network = request.getfixturevalue("network")  # from here on, nothing can be downloaded
     nodes = await_ready([Node(network, number, FOUNDERS, "--client.requirepass=", "--client.protected_mode=false").start() for number in (1, 2, 3)])
     nodes[0].host.run(SESHAT, "transfer-leader", 1).check_returncode()
     command, file, source = QUEUES[client]
