@@ -121,7 +121,7 @@ Commands have the time complexity that Redis documents, except in these cases. `
 | case | cost |
 |---|---|
 | a string that was written as a whole, by `SET`, `BITOP` or the restore of a string that is not sparse | `GETRANGE` and `GETBIT` read all of it. Above 8 KB, the first `APPEND`, `SETRANGE`, `SETBIT` or `BITFIELD` [splits it into pages](storage.md#large-strings). These commands are then quick until the next `SET` |
-| `KEYS` and `SCAN` in a small database, next to a large one | can need a seek for each key that they find, and at most 16,384. A seek takes about ten times as long as reading the next key |
+| `KEYS` and `SCAN` in a small database, next to a large one | can need a seek for each key that they find, and at most 16,384. A seek takes 10 to 20 times as long as reading the next key |
 | `MOVE` | copies all elements |
 | `SORT`, `SORT_RO` | keep all elements in memory, also with `LIMIT`. So a million elements can exceed [the limit for one reply](concurrency.md#bounds), even if the reply is short |
 
