@@ -2,9 +2,11 @@
 
 import re
 import signal
+import time
 
 import pytest
 import redis
+from nodes import SESHAT
 from waiting import eventually
 
 from .cluster import FOUNDERS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
@@ -51,6 +53,14 @@ def test_a_slow_name_server_keeps_no_nodes_apart(network):
     network.dns.delay_s = 7
     nodes = await_ready(start_three(network, resolver="options timeout:20"))
     assert nodes[0].logs("the DNS lookup of kv-2.test has no answer yet")
+
+
+def test_the_timeout_of_a_subcommand_also_ends_a_dns_lookup(network):
+    network.dns.is_dead = True
+    began = time.monotonic()
+    result = Host(network, "admin.test").run("env", "RES_OPTIONS=timeout:30", SESHAT, "status", "--addr", "kv-1.test:6379", "--timeout", 1)
+    assert time.monotonic() - began < 20
+    assert "the DNS lookup has no answer in time" in result.stderr
 
 
 def test_nodes_reconnect_without_a_name_server_and_send_their_listeners_away(network):

@@ -40,6 +40,7 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <future>
 #include <memory>
 #include <optional>
 #include <ostream>
@@ -140,6 +141,31 @@ inline std::string socket_error_text(const asio::error_code& error) {
   return error.message();
 }
 
+// Returns the IP addresses of a host, or an error if DNS has not answered by `deadline`.
+inline Result<asio::ip::tcp::resolver::results_type> resolve(
+    const HostPort& address, std::chrono::steady_clock::time_point deadline) {
+  using Endpoints = asio::ip::tcp::resolver::results_type;
+  std::packaged_task<Result<Endpoints>()> lookup([address]() -> Result<Endpoints> {
+    asio::io_context io_context;
+    asio::error_code error;
+    Endpoints endpoints = asio::ip::tcp::resolver(io_context)
+                              .resolve(address.host, std::to_string(address.port), error);
+    if (error) return Error{socket_error_text(error)};
+    return endpoints;
+  });
+  auto answer = lookup.get_future();
+  asio::error_code is_name;
+  (void)asio::ip::make_address(address.host, is_name);
+  if (!is_name) {
+    lookup();
+    return answer.get();
+  }
+  std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
+  if (answer.wait_until(deadline) != std::future_status::ready)
+    return Error{"the DNS lookup has no answer in time"};
+  return answer.get();
+}
+
 }  // namespace detail
 
 // A blocking RESP client for one node.
@@ -164,12 +190,10 @@ class Client {
   // password.
   [[nodiscard]] Result<void> connect(const HostPort& address, Deadline deadline,
                                      const LoginOptions& login = {}) {
-    asio::error_code error;
-    Tcp::resolver resolver(io_context_);
-    const auto endpoints = resolver.resolve(address.host, std::to_string(address.port), error);
-    if (error) return Error{detail::socket_error_text(error)};
-    error = run_with_deadline(
-        deadline, [&](auto handler) { asio::async_connect(socket_, endpoints, handler); });
+    const auto endpoints = detail::resolve(address, deadline);
+    if (!endpoints) return endpoints.error();
+    asio::error_code error = run_with_deadline(
+        deadline, [&](auto handler) { asio::async_connect(socket_, *endpoints, handler); });
     if (error) return Error{detail::socket_error_text(error)};
     socket_.set_option(Tcp::no_delay(true), error);
     if (tls_session_) {
