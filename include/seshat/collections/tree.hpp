@@ -31,6 +31,7 @@
 #include "seshat/collections/page.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/collections/traversal.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::collections {
 
@@ -474,6 +475,8 @@ inline std::optional<std::string_view> Tree::next_leaf_start_key() const {
 }
 
 inline std::uint64_t Tree::put_many(std::span<const Element> elements) {
+  raft::require(page_rows_.failed() || std::ranges::is_sorted(elements, {}, &Element::key),
+                "the keys for put_many() do not ascend");
   const std::uint64_t old_size = root_.count;
   (void)page_rows_.try_charge_search_work(elements.size());
   while (!elements.empty() && descend_to_key(elements.front().key)) {
@@ -565,6 +568,8 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
 }
 
 inline std::uint64_t Tree::erase_many(std::span<const std::string_view> keys) {
+  raft::require(page_rows_.failed() || std::ranges::is_sorted(keys),
+                "the keys for erase_many() do not ascend");
   std::uint64_t erased_count = 0;
   (void)page_rows_.try_charge_search_work(keys.size());
   while (!keys.empty() && descend_to_key(keys.front()) && !search_path_.empty()) {
