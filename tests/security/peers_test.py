@@ -148,6 +148,9 @@ def test_a_relay_sees_only_tls(folder, cleanup):
     cluster.await_risen_version()
     send_snapshot(cluster, *flags)
     assert "can't be reached" not in doctor(cluster.nodes[0], WITH_SECRET)
+    for mistake in [WITH_SECRET, "--unknown=1"], [f"--cluster.secret_file={folder}/missing"]:
+        report = doctor(cluster.nodes[0], *mistake)
+        assert "the other nodes were not checked" in report and "be reached" not in report
     assert protocols(cluster.taps) == {TLS}
     assert not have_heard(cluster.taps, SECRET) and not have_heard(cluster.taps, VALUE)
     assert not any(map(accepts_plaintext, cluster.nodes))

@@ -344,12 +344,27 @@ class Doctor {
       client_addrs.emplace_back();
     }
     if (peers.empty()) return;
+    if (lacks_peer_credentials()) {
+      findings_.push_back({Severity::kWarning,
+                           "the other nodes were not checked, because the secret or the "
+                           "certificates were not loaded",
+                           "correct the settings, and run seshat doctor again"});
+      return;
+    }
     completed_checks_.emplace_back("the other nodes: whether they answer and accept this one");
     probe_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
       if (peers[i].error.empty()) probe_clock_and_membership(peers[i], client_addrs[i]);
     }
     add_findings(diagnose(peers, local_node_));
+  }
+
+  // Returns whether a wrong setting has kept the secret or the certificates from being loaded.
+  // Without them, healthy nodes would seem to be down.
+  [[nodiscard]] bool lacks_peer_credentials() const {
+    const PeerSecurity& security = settings_.credentials.peer_security;
+    return (config_.has_cluster_secret() && security.secrets.empty()) ||
+           (config_.has_peer_tls() && !security.has_certificate());
   }
 
   // Reports a problem if the running node knows no leader. This catches faults that other checks
