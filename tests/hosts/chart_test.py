@@ -56,6 +56,12 @@ def render(values):
     return subprocess.check_output([need_from_conda("kubernetes-helm", "helm"), "template", "seshat", CHART, "--namespace=db", "--set", values])
 
 
+def test_a_label_that_is_no_string_is_refused():
+    render("commonLabels.cost=low")
+    with pytest.raises(subprocess.CalledProcessError):
+        render("commonLabels.cost=1234")
+
+
 def test_the_values_of_a_site_reach_all_pods_but_no_selector():
     values = ("commonLabels.team=shop,podLabels.tier=data,podSecurityContext.runAsUser=null,serviceAccount.create=true,backup.to=s3://bucket/kv,"
               "networkPolicy.enabled=true,monitoring.enabled=true,tls.clients.secret=tls,extraVolumes[0].name=wal,livenessProbe.periodSeconds=77,"
