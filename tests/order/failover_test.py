@@ -1,9 +1,11 @@
 """A client whose own node survives a failover sees no error, and each of its commands runs exactly once."""
 
+import time
+
 import pytest
 from nodes import ask
 
-from .cluster import info, last_index, resume, suspend, wait_until
+from .cluster import ErrorReply, info, last_index, resume, suspend, wait_until
 
 pytestmark = pytest.mark.waits
 
@@ -86,6 +88,26 @@ def test_a_node_without_a_replica_answers_its_clients(start_cluster, connect_ten
     leader.kill()
     resume(*followers)
     assert_each_counted_once(clients)
+
+
+def test_a_removed_node_does_not_keep_its_clients_waiting(start_cluster, connect):
+    """It can never learn what became of their writes. Other nodes that stop wait for that for 4.5 s."""
+    leader, follower, other = start_cluster(3).leader_and_others()
+    client, observer = connect(follower), connect(follower)
+    suspend(leader, other)
+    client.send("INCR", COUNTER)
+    wait_until(lambda: b"cmd=incr" in observer("CLIENT", "LIST"), "the follower has read the write")
+    suspend(follower)
+    leader.kill()
+    leader.start()
+    resume(other)
+    wait_until(lambda: other.seshat("leave", follower.id).returncode == 0, "the follower is removed")
+    resume(follower)
+    wait_until(lambda: "was removed from its cluster" in follower.log.read_text(), "the node knows that it was removed")
+    began = time.monotonic()
+    with pytest.raises((ErrorReply, ConnectionError)):
+        client.result()
+    assert time.monotonic() - began < 3
 
 
 def test_blocked_pops_lose_no_element(start_cluster, connect, connect_ten):

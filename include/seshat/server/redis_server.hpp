@@ -703,10 +703,11 @@ inline void RedisServer::begin_shutdown() {
 }
 
 // Closes the client connections when the node is ready to stop, or when the shutdown deadline is
-// near. In the second case, pending requests first get an error reply.
+// near. In the second case, pending requests first get an error reply. A removed node sends that
+// reply at once, because no member will answer it again.
 inline void RedisServer::tick_shutdown() {
   const bool is_deadline_near = now_ms() + kFinalRepliesGracePeriodMs >= shutdown_deadline_ms_;
-  if (is_deadline_near) node_->fail_pending_requests();
+  if (is_deadline_near || node_->was_removed()) node_->fail_pending_requests();
   if (is_deadline_near || node_->is_ready_to_stop()) clients_->drain_connections();
 }
 
