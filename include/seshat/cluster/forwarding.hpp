@@ -511,7 +511,10 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     const bool is_known_refusal = reply.refusal <= static_cast<std::uint32_t>(Refusal::kRetry);
     const Refusal refusal =
         is_known_refusal ? static_cast<Refusal>(reply.refusal) : Refusal::kOutcomeUnknown;
-    return fail_waiters(request, refusal, refusal_for_unknown_leader(request.group));
+    // The former leader may lack a majority while the other nodes can still elect a new one.
+    const Refusal own_refusal = refusal_for_unknown_leader(request.group);
+    return fail_waiters(request, refusal == Refusal::kNoQuorum ? own_refusal : refusal,
+                        own_refusal);
   }
   if (request.queried_write_id != 0) return on_query_answered(request.queried_write_id, reply);
   if (request.waiter != nullptr) {

@@ -397,6 +397,21 @@ TEST_CASE("no leader, no stream to it, too much that waits: refused at once, and
   CHECK(leaderless.last == Refusal::kNoQuorum);
 }
 
+TEST_CASE("a leader that has lost its majority does not end a follower's wait for the next one",
+          "[forwarding]") {
+  Three three;
+  three.holds_wire = true;
+  Recorder write;
+  three.here().forward_write(kFirstDataGroup, "x", write);
+  three.group.cut_off = {NodeId{three.leader}};
+  while (!three.group.replica(three.leader).lacks_quorum()) three.run_for(kTickMs);
+  REQUIRE(write.heard.empty());
+  three.holds_wire = false;
+  three.settle();
+  CHECK(write.only() == "failed");
+  CHECK(write.last == Refusal::kNotLeader);
+}
+
 TEST_CASE("the stream to the leader breaks: of a write nobody knows, a read has changed nothing",
           "[forwarding]") {
   Three three;
