@@ -154,9 +154,9 @@ inline Result<asio::ip::tcp::resolver::results_type> resolve(
     return endpoints;
   });
   auto answer = lookup.get_future();
-  asio::error_code is_name;
-  (void)asio::ip::make_address(address.host, is_name);
-  if (!is_name) {
+  asio::error_code ip_parse_error;
+  (void)asio::ip::make_address(address.host, ip_parse_error);
+  if (!ip_parse_error) {  // an IP address needs no DNS, and so no thread
     lookup();
     return answer.get();
   }
