@@ -87,12 +87,18 @@ if tuple(map(int, redis.__version__.split(".")[:2])) < (4, 4):
 
 
 def await_leader():
+    """Returns the port of a leader whose write has reached both followers.
+
+    After a pause, the old leader may not know yet that it was deposed. It would answer a write with `outcome unknown`.
+    """
     deadline = time.monotonic() + TAKEOVER_S
-    for port in NODES:
-        with redis.Redis(host=HOST, port=port, socket_timeout=5) as node:
-            while node.cluster("INFO")["cluster_state"] != "ok":
-                assert time.monotonic() < deadline, f"no leader after {TAKEOVER_S} s"
-                time.sleep(0.02)
+    while True:
+        for port in NODES:
+            with redis.Redis(host=HOST, port=port, socket_timeout=5) as node, contextlib.suppress(ResponseError):
+                if node.set("pyc:probe", 1) and node.wait(2, 1000) == 2:
+                    return port
+        assert time.monotonic() < deadline, f"no leader after {TAKEOVER_S} s"
+        time.sleep(0.02)
 
 
 def set_until_done(cluster, key, value):
@@ -111,17 +117,19 @@ def _():
         assert cluster.set("pyc:before", "1")
         with paused([LEADER, FOLLOWERS[1]]), raises(RETRIED, ""):
             cluster.set("pyc:meanwhile", "1")
+        await_leader()
         assert set_until_done(cluster, "pyc:after", "1")
         equal(cluster.get("pyc:before"), b"1")
 
 
 @check("after kill -9 of the leader the same client keeps working, and finds all it wrote")
 def _():
-    await_leader()
-    with cluster_from(FOLLOWERS[0], socket_timeout=5, **LASTING) as cluster:
+    leader = await_leader()
+    follower = next(port for port in NODES if port != leader)
+    with cluster_from(follower, socket_timeout=5, **LASTING) as cluster:
         for i in range(100):
             assert cluster.set(f"pyc:kill:{i}", i)
-        leader = cluster.get_node_from_key("pyc:kill:0").port
+        equal(cluster.get_node_from_key("pyc:kill:0").port, leader)
         kill(leader)
         for i in range(100, 200):
             assert set_until_done(cluster, f"pyc:kill:{i}", i)
