@@ -32,7 +32,7 @@ class ScriptReplica {
     operation.time_ms = 1'000'000;
     operation.cluster_version = cluster_version;
     operation.max_key_size_bytes = 100;
-    operation.max_value_size_bytes = 1000;
+    operation.max_value_size_bytes = max_value_size_bytes;
     operation.max_transaction_size_bytes = 1'000'000;
     operation.arguments = encode_transaction({}, commands, numbers);
     fuzz::DirectBatch batch(map);
@@ -70,6 +70,7 @@ class ScriptReplica {
   KeyValueStateMachine machine;
   MemoryMap map;
   std::uint64_t index = 0;
+  std::uint64_t max_value_size_bytes = 1000;
   ClusterVersion cluster_version = ClusterVersion::kNewest;
 };
 

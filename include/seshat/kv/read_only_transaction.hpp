@@ -99,7 +99,7 @@ inline Lookup run_read_only_transaction(const ReadCall& call, resp::Writer& repl
                                   ? reply_with_version_of_keys(part, reply)
                                   : run_transaction_part(part, call.key_access_times, reply);
         lookup != Lookup::kFound)
-      return stop(lookup);
+      return stop(rows.result_after_stop(lookup));
     if (call.scratch.is_budget_exceeded ||
         reply.size() - reply_size_before > call.budget.max_memory_bytes)
       return stop(call.budget.must_finish_quickly ? Lookup::kNotInMemory : Lookup::kAbsent);

@@ -77,6 +77,13 @@ class RepeatableReadMap final : public OrderedMap {
     return is_unchanged && lookup == Lookup::kFound;
   }
 
+  // Returns the result of the whole read, after one of its commands has stopped with `reason`. A
+  // command tells damage from a concurrent write by reading its key again, but this map hides the
+  // write. So kFailed becomes kNotInMemory if a row has changed.
+  [[nodiscard]] Lookup result_after_stop(Lookup reason) const {
+    return reason == Lookup::kFailed && !is_read_set_unchanged() ? Lookup::kNotInMemory : reason;
+  }
+
  private:
   // The limit on the total size of the rows that are copied to make reads repeatable.
   static constexpr std::size_t kMaxReadSetBytes = 16 << 20;

@@ -611,7 +611,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   const std::size_t reply_size_before_script = reply.size();
   const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
-  if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
+  if (host.stop_reason() != Lookup::kFound) return map.result_after_stop(host.stop_reason());
   if (interpreter_stop_reason != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
     if (!is_read_only_variant(call.args[0])) return Lookup::kAbsent;  // an entry has other limits

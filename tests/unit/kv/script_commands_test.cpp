@@ -5,6 +5,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <string>
 #include <string_view>
@@ -16,6 +17,7 @@
 #include "seshat/base/crypto.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/kv.hpp"
+#include "seshat/kv/read_only_transaction.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "support/catch.hpp"
@@ -31,6 +33,35 @@ using Words = TransactionQueue::Words;
 std::string problem_of(const Words& words) {
   const std::vector<std::string_view> args(words.begin(), words.end());
   return kv::check_write(*kv::find(args), args, {});
+}
+
+// Calls `change` after the first read of a key, as if another client wrote just then.
+class ChangingMap final : public OrderedMap {
+ public:
+  ChangingMap(const OrderedMap& map, std::function<void()> change)
+      : map_(map), change_(std::move(change)) {}
+  Lookup get(std::string_view key, std::string& value) const override {
+    const Lookup lookup = map_.get(key, value);
+    if (key[0] == kValueRowPrefix && change_) std::exchange(change_, nullptr)();
+    return lookup;
+  }
+
+ private:
+  const OrderedMap& map_;
+  mutable std::function<void()> change_;
+};
+
+// Runs a script or a transaction as a read.
+Lookup lookup_of(const Words& words, Replica& replica, const OrderedMap& map) {
+  const std::vector<std::string_view> args(words.begin(), words.end());
+  std::string out;
+  resp::Writer reply(out, resp::Protocol::kResp2);
+  ReadScratch scratch;
+  ReadCall call{map, args, 0, scratch, ExpiryCheckTimes{1'000'000, 1'000'000}};
+  call.first_key_position = kNoKeyPosition;
+  call.database_storage_numbers = &replica.machine.database_storage_numbers();
+  const Command* command = kv::find(args);
+  return (command != nullptr ? *command : kReadOnlyTransactionCommand).read(call, reply);
 }
 
 }  // namespace
@@ -236,31 +267,44 @@ TEST_CASE("EVAL_RO needs no log entry, even for a script that is not stored", "[
 }
 
 TEST_CASE("a script that reads sees one moment, or a log entry is made", "[scripts]") {
-  // Between two reads, somebody else changes both keys.
-  class ChangingMap final : public OrderedMap {
-   public:
-    explicit ChangingMap(tests::MemoryMap& map) : map_(map) {}
-    Lookup get(std::string_view key, std::string& value) const override {
-      const Lookup lookup = map_.get(key, value);
-      if (key[0] == kValueRowPrefix && ++reads_ == 1) {
-        map_.set("a", "2");
-        map_.set("b", "2");
-      }
-      return lookup;
-    }
-
-   private:
-    tests::MemoryMap& map_;
-    mutable int reads_ = 0;
-  };
   Replica r;
   r.map.set("a", "1");
   r.map.set("b", "1");
   const Words words = {"eval", "return {redis.call('get', 'a'), redis.call('get', 'b')}", "0"};
   (void)r.run(words);
-  const ChangingMap map(r.map);
+  const ChangingMap map(r.map, [&] {
+    r.map.set("a", "2");
+    r.map.set("b", "2");
+  });
   CHECK(r.answer(words, map).empty());
   CHECK(r.answer(words, map) == "*2\r\n$1\r\n2\r\n$1\r\n2\r\n");
+}
+
+TEST_CASE("a script or transaction that reads tells a concurrent write from damage", "[scripts]") {
+  const bool is_list = GENERATE(false, true);
+  const Words read = is_list ? Words{"lindex", "a", "500"} : Words{"getrange", "a", "0", "1"};
+  Words words = {"eval_ro", "return redis.call(unpack(ARGV))", "0"};
+  if (GENERATE(false, true)) words = {"seshat.reads", "1", "a", std::to_string(read.size())};
+  words.insert(words.end(), read.begin(), read.end());
+  CAPTURE(words);
+  Replica r;
+  r.max_value_size_bytes = 5000;
+  const auto fill = [&] {
+    for (int i = 0; i < (is_list ? 1000 : 0); ++i)
+      (void)r.run({"rpush", "a", std::string(99, 'v')});
+    if (!is_list) (void)r.run({"set", "a", std::string(5000, 'v')});
+  };
+  fill();
+  REQUIRE(lookup_of(words, r, r.map) == Lookup::kFound);
+  const ChangingMap changing(r.map, [&] {
+    if (is_list) return (void)r.run({"ltrim", "a", "0", "0"});
+    fill();
+  });
+  CHECK(lookup_of(words, r, changing) == Lookup::kNotInMemory);
+  fill();
+  std::erase_if(r.map.bytes,
+                [](const auto& row) { return row.first[0] == collections::kPageRowPrefix; });
+  CHECK(lookup_of(words, r, r.map) == Lookup::kFailed);
 }
 
 TEST_CASE("COMMAND counts steps for the commands that it looks at", "[scripts]") {
