@@ -666,9 +666,7 @@ inline void Node::on_leadership_changed(GroupId group) {
   if (raft.is_leader()) disk_guard_.on_elected(groups_.replica(group));
   const NodeId previous_leader = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
-  if (cluster_member_.placement().is_partially_replicated(group) &&
-      (raft.is_leader() || previous_leader == cluster_member_.id()))
-    is_status_dirty_ = true;
+  if (raft.is_leader() || previous_leader == cluster_member_.id()) is_status_dirty_ = true;
   if ((raft.leader() == previous_leader && !raft.is_leader()) ||
       cluster_member_.placement().is_self_removed_from(group))
     return;

@@ -320,6 +320,26 @@ TEST_CASE("leave, promote and transfer-leader refuse unsuitable nodes, and say w
   CHECK(cluster.admin(3, {"members", "--timeout", "1"}).status == ExitStatus{3, 0});
 }
 
+TEST_CASE("seshat status shows a new leader before the nodes' next regular reports", "[members]") {
+  Cluster cluster;
+  REQUIRE(cluster.settled());
+  const auto shows_only = [&](int leader) {
+    const std::string table = cluster.admin(1, {"status"}).output;
+    const std::size_t role = table.find(" leader ");
+    return role == table.rfind(" leader ") && role != table.npos &&
+           table.rfind(cluster.client_addr(leader), role) == table.rfind("127.0.0.1:", role);
+  };
+  Milliseconds waited{};
+  for (const int leader : {2, 3, 2, 3, 2, 3, 2, 3, 2, 3}) {
+    REQUIRE(cluster.admin(1, {"transfer-leader", std::to_string(leader)}).done());
+    const auto start = SteadyClock::now();
+    if (shows_only(leader)) continue;
+    REQUIRE(eventually(5s, [&] { return shows_only(leader); }));
+    waited += since(start);
+  }
+  CHECK(waited < 3s);  // the regular reports come once a second
+}
+
 TEST_CASE("a leadership transfer to a paused node is cancelled, and the leader continues",
           "[members][waits]") {
   Cluster cluster;
