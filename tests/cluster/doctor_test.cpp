@@ -77,5 +77,19 @@ TEST_CASE("seshat doctor finds a running node that knows no leader", "[doctor]")
   CHECK_THAT(finished.output, ContainsSubstring("the node is running, but knows no leader"));
 }
 
+TEST_CASE("seshat doctor finds another node that lacks the password", "[doctor]") {
+  Cluster cluster;
+  REQUIRE(cluster.settled());
+  CHECK_THAT(doctor(cluster, 1).output, !ContainsSubstring("has no password"));
+  for (const int node : {1, 2}) {
+    cluster.set_settings(node, {{"client.requirepass", "\"pw\""}});
+    REQUIRE(cluster.client(node).ask("CONFIG", "SET", "requirepass", "pw") == "+OK");
+  }
+  const Finished finished = doctor(cluster, 1);
+  INFO(finished);
+  CHECK_THAT(finished.output, ContainsSubstring(cluster.peer_addr(3) + " has no password"));
+  CHECK_THAT(finished.output, !ContainsSubstring(cluster.peer_addr(2) + " has no password"));
+}
+
 }  // namespace
 }  // namespace seshat::tests::doctor_test

@@ -354,7 +354,9 @@ class Doctor {
     completed_checks_.emplace_back("the other nodes: whether they answer and accept this one");
     probe_peers(peers);
     for (std::size_t i = 0; i < peers.size(); ++i) {
-      if (peers[i].error.empty()) probe_clock_and_membership(peers[i], client_addrs[i]);
+      if (!peers[i].error.empty()) continue;
+      probe_clock_and_membership(peers[i], client_addrs[i]);
+      check_peer_has_password(peers[i], client_addrs[i]);
     }
     add_findings(diagnose(peers, local_node_));
   }
@@ -405,6 +407,11 @@ class Doctor {
 
   [[nodiscard]] Result<resp::Value> send_request(const std::string& client_addr,
                                                  const std::vector<std::string>& words) const {
+    return send_request(client_addr, words, config_.client.requirepass);
+  }
+  [[nodiscard]] Result<resp::Value> send_request(const std::string& client_addr,
+                                                 const std::vector<std::string>& words,
+                                                 const std::string& password) const {
     const std::optional<HostPort> address = split_host_port(client_addr);
     if (!address) return Error{"its address for clients is unknown"};
     HostPort target_address = detail::replace_wildcard_with_loopback(*address);
@@ -417,9 +424,7 @@ class Doctor {
       target_address.port = static_cast<std::uint16_t>(client_settings.tls_port);
     }
     const auto deadline = std::chrono::steady_clock::now() + kRequestTimeout;
-    if (Result<void> connected =
-            client.connect(target_address, deadline, {client_settings.requirepass});
-        !connected) {
+    if (Result<void> connected = client.connect(target_address, deadline, {password}); !connected) {
       return connected.error();
     }
     // Send CLUSTER SLOTS first. Until a client has sent it, a node may present itself as a
@@ -500,6 +505,18 @@ class Doctor {
       peer.local_node_entry = {detail::field_as_text(member, "state"),
                                detail::field_as_text(member, "incarnation")};
     }
+  }
+
+  // Warns if this node has a password for clients and the peer has none. Such a peer either answers
+  // without a login, or refuses clients from other machines with DENIED.
+  void check_peer_has_password(const PeerProbeResult& peer, const std::string& client_addr) {
+    if (config_.client.requirepass.empty()) return;
+    const Result<resp::Value> reply = send_request(client_addr, {"PING"}, "");
+    if (!reply && !reply.error().text.starts_with("DENIED")) return;
+    findings_.push_back({Severity::kWarning,
+                         detail::describe_peer(peer) +
+                             " has no password for clients, so all data can be used without one",
+                         "give every node the same client.requirepass"});
   }
 
   const Settings& settings_;
