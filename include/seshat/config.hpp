@@ -504,16 +504,20 @@ class SettingsReader {
   // Warns about an unknown SESHAT_ variable whose name resembles a setting. Such a variable is not
   // an error, because other programs may also use SESHAT_ variables.
   void warn_if_env_var_is_misspelled(const std::string& name) {
-    std::vector<std::string> known_names;
-    for (const SettingDefinition& setting : setting_definitions())
-      known_names.push_back(environment_variable_name(setting));
-    if (std::ranges::find(known_names, name) != known_names.end()) return;
-    for (const std::string& known_name : known_names) {
-      if (edit_distance(name.substr(0, kMaxSuggestionLength), known_name) > 2) continue;
-      result_.warnings.push_back(
-          {name, 0, "", "", "not a setting; did you mean " + known_name + "?"});
-      return;
+    if (name == "SESHAT_ADDR") return;  // the subcommands read it
+    std::string suggestion;
+    for (const SettingDefinition& setting : setting_definitions()) {
+      const std::string known_name = environment_variable_name(setting);
+      if (name == known_name) return;
+      const bool lacks_only_section = name == "SESHAT_" + to_upper(setting.name());
+      if (suggestion.empty() &&
+          (lacks_only_section ||
+           edit_distance(name.substr(0, kMaxSuggestionLength), known_name) <= 2))
+        suggestion = known_name;
     }
+    if (suggestion.empty()) return;
+    result_.warnings.push_back(
+        {name, 0, "", "", "not a setting; did you mean " + suggestion + "?"});
   }
 
   // ---- Values

@@ -335,6 +335,12 @@ TEST_CASE("other programs' variables are left alone; a misspelled key of ours wa
         "SESHAT_RAFT_LEASEMS: not a setting; did you mean SESHAT_RAFT_LEASE_MS?\n");
 }
 
+TEST_CASE("a variable that lacks the section of its setting warns") {
+  CHECK(warnings_of_flags({}, {{"SESHAT_REQUIREPASS", "pw"}}) ==
+        "SESHAT_REQUIREPASS: not a setting; did you mean SESHAT_CLIENT_REQUIREPASS?\n");
+  CHECK(warnings_of_flags({}, {{"SESHAT_ADDR", "kv-1:6379"}}).empty());
+}
+
 TEST_CASE("environ becomes a map; what has no '=' is skipped, the first '=' divides") {
   const std::array<const char*, 4> variables = {"A=1", "B=2=3", "nonsense", nullptr};
   CHECK(seshat::parse_environment(variables.data()) == Environment{{"A", "1"}, {"B", "2=3"}});
