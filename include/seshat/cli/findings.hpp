@@ -271,6 +271,12 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
          peer.addr;
 }
 
+// Returns whether the peer runs, but the call has failed because of a secret or a certificate.
+inline bool has_other_credentials(const PeerProbeResult& peer) {
+  return peer.error.find("certificate") != std::string::npos ||
+         peer.error.find("same secret") != std::string::npos;
+}
+
 // Returns a finding if the peer does not list the local node as a current member. Also returns a
 // finding if the peer expects the local node to have a different data directory.
 inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer,
@@ -321,7 +327,9 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
                           detail::describe_peer(peer) + " can't be reached: " + peer.error,
-                          "start it, and check its address, the network and the firewall"});
+                          detail::has_other_credentials(peer)
+                              ? "compare the secrets and certificates of both nodes"
+                              : "start it, and check its address, the network and the firewall"});
       continue;
     }
     if (peer.is_in_other_cluster) {
@@ -347,7 +355,12 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
     }
   }
   const std::size_t majority_count = raft::majority_of(peers.size() + 1);
-  if (!local_node.is_joining && reachable_member_count < majority_count) {
+  if (local_node.is_joining || reachable_member_count >= majority_count) return findings;
+  if (std::ranges::any_of(peers, detail::has_other_credentials)) {
+    findings.push_back({Severity::kProblem,
+                        "with this secret or these certificates, this node reaches no majority",
+                        "correct them. The other nodes may be working, so do not recover"});
+  } else {
     findings.push_back({Severity::kProblem,
                         "only " + std::to_string(reachable_member_count) + " of " +
                             std::to_string(peers.size() + 1) +

@@ -155,6 +155,14 @@ TEST_CASE("other nodes that can't be reached are found, and a lost majority", "[
   CHECK_THAT(text, ContainsSubstring("seshat recover"));
 }
 
+TEST_CASE("nodes with another secret do not count as a lost majority", "[cli][doctor]") {
+  const std::string error = GENERATE("certificate verify failed", "do not have the same secret");
+  const std::string text =
+      shown(cli::diagnose(std::vector{peer(2, error), peer(3, error)}, node_1()));
+  CHECK_THAT(text, StartsWith("PROBLEM  with this secret or these certificates"));
+  CHECK_THAT(text, !ContainsSubstring("seshat recover") && !ContainsSubstring("start it"));
+}
+
 TEST_CASE("nodes of another cluster are found", "[cli][doctor]") {
   cli::PeerProbeResult other = peer(2);
   other.is_in_other_cluster = true;
