@@ -42,10 +42,12 @@ def program(tmp_path_factory):
     return folder / "counter"
 
 
-def test_the_code_of_the_pages_compiles():
+def test_the_code_of_the_pages_compiles_and_counts(folder):
     core, *others = re.findall(r"```cpp\n(.*?)```", (ROOT / "docs/service.md").read_text(), re.DOTALL)
     assert core in (ROOT / "README.md").read_text() and re.search(r"struct .*} counter;", core, re.DOTALL)[0] in EXAMPLE.read_text()
-    subprocess.run(["c++", "-std=c++20", "-fsyntax-only", "-Iinclude", "-xc++", "-"], input="".join([core, *others]), text=True, cwd=ROOT, check=True)
+    source = "".join([core, *others]).replace("7001", str(free_port()))
+    subprocess.run(["c++", "-std=c++20", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
+    assert [subprocess.check_output([folder / "main"], cwd=folder, text=True, timeout=60) for _ in range(2)] == ["1\n", "2\n"]
 
 
 def test_the_commands_of_the_page_start_a_group(program, folder, cleanup):
