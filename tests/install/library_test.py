@@ -158,6 +158,12 @@ def test_exported_parts_compile(build):
     side_by_side(compile_part, ("raft", "slots", "kv", "store"))
 
 
+def test_export_has_the_generated_page_and_names_the_optional_libraries(build):
+    printed = make("export", "PART=database", f"DEST={build}")
+    assert (build / "seshat/admin/page.hpp").is_file()
+    assert set(re.findall(r"-DSESHAT_WITH_(\w+)", printed)) == {"HTTP", "LUA", "TLS"}
+
+
 def test_export_says_what_is_wrong(build):
     build.write_text("a file, not a folder")
     for part, folder, expected in (("resp", build, f"cannot write {build}"), ("nothing", build, "there is no part")):
