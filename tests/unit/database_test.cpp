@@ -149,6 +149,9 @@ TEST_CASE("options are checked by the rules of the configuration", "[database]")
       Database::open({.data_dir = dir / "data", .settings = {{"raft.lease_ms", "290"}}});
   REQUIRE_FALSE(db);
   CHECK(db.error().text.starts_with("raft.lease_ms = 290: must be at most"));
+  const auto other = Database::open({.data_dir = dir / "data", .settings = {{"no.such", "1"}}});
+  REQUIRE_FALSE(other);
+  CHECK(other.error().text == "no.such: unknown setting; seshat.toml.example lists all");
 }
 
 TEST_CASE("Redis clients are served at client_addr, and nowhere without it", "[database][waits]") {

@@ -69,6 +69,9 @@ inline Settings to_server_settings(const Database::Options& options) {
       // The options were converted to command-line flags internally. Keep those flags out of the
       // error message, because the caller has never seen them.
       if (!diagnostic.setting_path.empty()) diagnostic.source.clear();
+      if (diagnostic.message != "unknown flag; --help lists all") continue;
+      diagnostic.source.erase(0, 2);
+      diagnostic.message = "unknown setting; seshat.toml.example lists all";
     }
   }
   if (options.client_addr.empty()) {  // the node opens no client port
