@@ -6,7 +6,7 @@
 //
 //   an integer, bool or enum  8 bytes, the lowest first
 //   a string, list, set, map  its length, then its content
-//   a pointer or an optional  0, or 1 and the value
+//   a shared_ptr or optional  0, or 1 and the value
 //   a variant                 the number of its alternative, then the value
 //   a struct                  its fields, in the order of fields()
 //
