@@ -362,14 +362,17 @@ class StoreDatabase {
     unassigned_column_families_.erase(found);
     return handle;
   }
-  // Drops the unused data column families that a crash during a snapshot installation left behind.
+  // Drops the unused column families that a crash left behind, while a snapshot was installed or a
+  // group was created.
   [[nodiscard]] Result<void> drop_orphaned_column_families() {
     if (options_.is_read_only) return {};
-    for (rocksdb::ColumnFamilyHandle* handle : unassigned_column_families_) {
+    for (; !unassigned_column_families_.empty(); unassigned_column_families_.pop_back()) {
+      rocksdb::ColumnFamilyHandle* handle = unassigned_column_families_.back();
       const rocksdb::Status status = db_->DropColumnFamily(handle);
       if (!status.ok())
         return unusable_data_dir_error(handle->GetName() +
                                        " can't be dropped: " + status.ToString());
+      db_->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
     }
     return {};
   }
@@ -541,9 +544,13 @@ StoreDatabase::list_column_family_descriptors() {
     };
     const bool has_data_column_family =
         std::ranges::any_of(existing_column_family_names, is_data_column_family);
-    if (!store_detail::uses_builtin_column_families(id) && !has_data_column_family &&
-        std::ranges::count(existing_column_family_names, log_column_family_name) == 0)
+    if (!store_detail::uses_builtin_column_families(id) && !has_data_column_family) {
+      // A crash in create_column_families() can leave an empty log without data. It is an orphan.
+      if (std::ranges::count(existing_column_family_names, log_column_family_name) != 0)
+        descriptors.emplace_back(log_column_family_name,
+                                 find_or_add_column_families(id).log_options);
       continue;
+    }
     const GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
     present_groups_mask_ |= std::uint64_t{1} << id.value;
     descriptors.emplace_back(log_column_family_name, group_column_families.log_options);
@@ -605,11 +612,6 @@ inline Result<void> StoreDatabase::create_column_families(
   rocksdb::WriteBatch batch;
   for (const GroupId id : missing_groups) {
     const std::string generation_key = store_detail::current_generation_row_key(id);
-    if (std::string column_family_name;
-        db_->Get(rocksdb::ReadOptions(), generation_key, &column_family_name).ok()) {
-      return unusable_data_dir_error("group " + std::to_string(id.value) + " is missing. " +
-                                     node_rebuild_instructions(path()));
-    }
     batch.Put(generation_key, store_detail::data_column_family_name(id, 0)).PermitUncheckedError();
     const GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
     descriptors.emplace_back(store_detail::log_column_family_name(id),
@@ -663,19 +665,21 @@ inline Result<void> StoreDatabase::assign_column_families() {
     shared_column_families_[column_family] =
         take_unassigned_column_family(store_detail::kColumnFamilyNames[column_family]);
   }
-  for (auto& [id, group_column_families] : list_column_families_by_group()) {
-    group_column_families.log_column_family =
-        take_unassigned_column_family(store_detail::log_column_family_name(id));
+  for (GroupId id = kSystemGroup; id.value < kMaxGroups; ++id.value) {
     std::string column_family_name;
     const rocksdb::Status status = db_->Get(
         rocksdb::ReadOptions(), store_detail::current_generation_row_key(id), &column_family_name);
     if (!status.ok() && !status.IsNotFound()) return unusable_data_dir_error(status.ToString());
+    if (status.IsNotFound() && !has_column_families(id)) continue;
     if (status.IsNotFound()) column_family_name = store_detail::data_column_family_name(id, 0);
+    GroupColumnFamilies& group_column_families = find_or_add_column_families(id);
     group_column_families.data_column_family = take_unassigned_column_family(column_family_name);
     if (group_column_families.data_column_family == nullptr) {
       return unusable_data_dir_error("the state in " + column_family_name + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
+    group_column_families.log_column_family =
+        take_unassigned_column_family(store_detail::log_column_family_name(id));
   }
   return drop_orphaned_column_families();
 }

@@ -220,6 +220,34 @@ TEST_CASE("recovery survives a power failure at any moment", "[store][recover][l
   CHECK(was_new);
 }
 
+TEST_CASE("a node survives a power failure while it creates new shards", "[store][crash]") {
+  const std::vector<GroupInfo> groups = all_groups_of(initial_shard_map(2));
+  const GroupId shard = initial_shard_map(2).shards.back().id;
+  MemoryDisk original = survivor();
+  bool was_cut = true;
+  for (std::uint64_t operation = 1; was_cut; ++operation) {
+    INFO("operation " << operation);
+    MemoryDisk disk = original.after_kill();
+    {
+      Node node(disk);
+      disk.cut_power_at(disk.operations() + operation, operation);
+      REQUIRE(node->open_groups(groups));
+      was_cut = disk.is_off();
+    }
+    MemoryDisk after = disk.after_cut();
+    const auto found = examine(after);
+    REQUIRE((found ? "" : found.error().text) == std::string());
+    for (const Index last_index : {Index{0}, Index{1}}) {
+      KeyValueStateMachine machine;
+      Node node(after);
+      REQUIRE(node->open_groups(groups));
+      const auto restored = node->restore(shard, machine);
+      REQUIRE((restored && restored->entries.size() == last_index.value));
+      node.append(shard, write(1, {entry(1, 1, "")}, raft::HardState{Term{1}, {}, {}}));
+    }
+  }
+}
+
 TEST_CASE("a directory without data is not recovered, and nothing is created", "[store][recover]") {
   MemoryDisk disk;
   CHECK_THAT(recover(disk).error().text, ContainsSubstring("/data does not exist"));
