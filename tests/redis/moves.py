@@ -123,6 +123,10 @@ class Source:
     def on_all(self, *words):
         return [ask(master.port, *words) for master in self.masters]
 
+    def save(self):
+        """Redis refuses SAVE while it writes a copy for a replica."""
+        require(lambda: all(reply == ("+", b"OK") for reply in self.on_all("SAVE")), "each master has saved")
+
     def fail_over(self, loses_writes=False):
         first = self.masters[0]
         ask(first.port, "CLIENT", "PAUSE", 60000, "WRITE")
@@ -211,7 +215,7 @@ class Move:
 
     def copies(self):
         odd = [name for name, words in UNSUPPORTED.items() if not is_error(self.source.call(*words))]
-        self.source.on_all("SAVE")
+        self.source.save()
         if odd:
             for flags in [], ["--follow"]:
                 self.claim_output(self.importing(*flags), 1, [*odd, "nothing was written"], f"import {flags} lists other types")
@@ -332,7 +336,7 @@ class Move:
         self.source.fail_over(loses_writes=True)
         require(lambda: self.copies_made() == 2, "there is a new copy")
         self.claim(self.call("EXISTS", "lost") == (":", 0), "a write that a failover loses is undone")
-        self.source.on_all("SAVE")
+        self.source.save()
         self.await_write()
         self.source.call("SET", "large", "x" * 70_000)
         self.claim_output((self.tool.process.wait(60), self.tool.log.read_text()), 1, ["limits.max_value_size_bytes"], "a large value stops it")
