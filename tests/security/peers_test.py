@@ -155,8 +155,9 @@ def test_a_relay_sees_only_tls(folder, cleanup):
     assert not have_heard(cluster.taps, SECRET) and not have_heard(cluster.taps, VALUE)
     assert not any(map(accepts_plaintext, cluster.nodes))
     cluster.check_refused("both nodes need the same secret", "--cluster.secret=the-secret-of-another-cluster")
-    report = doctor(cluster.nodes[0], "--cluster.secret=a-secret-that-no-node-has")
-    assert "with this secret or these certificates" in report and "seshat recover" not in report
+    for mistake in ["--cluster.secret=a-secret-that-no-node-has"], []:
+        report = doctor(cluster.nodes[0], *mistake)
+        assert "perhaps because of a secret" in report and "seshat recover" not in report
     cluster.check_refused("this node has neither a secret nor peer_tls")
 
 

@@ -271,10 +271,10 @@ inline std::string describe_peer(const PeerProbeResult& peer) {
          peer.addr;
 }
 
-// Returns whether the peer runs, but the call has failed because of a secret or a certificate.
-inline bool has_other_credentials(const PeerProbeResult& peer) {
+// Returns whether the call to the peer may have failed only because of a secret or a certificate.
+inline bool may_have_other_credentials(const PeerProbeResult& peer) {
   return peer.error.find("certificate") != std::string::npos ||
-         peer.error.find("same secret") != std::string::npos;
+         peer.error.find("secret") != std::string::npos;
 }
 
 // Returns a finding if the peer does not list the local node as a current member. Also returns a
@@ -315,6 +315,7 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
                                        const LocalNodeInfo& local_node) {
   Findings findings;
   std::size_t reachable_member_count = 1;  // starts at 1 to count this node
+  std::size_t refusing_member_count = 0;
   bool has_membership_finding = false;
   for (const PeerProbeResult& peer : peers) {
     if (peer.asks_for_secret) {
@@ -327,9 +328,10 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
                           detail::describe_peer(peer) + " can't be reached: " + peer.error,
-                          detail::has_other_credentials(peer)
-                              ? "compare the secrets and certificates of both nodes"
+                          detail::may_have_other_credentials(peer)
+                              ? "check that it runs, and that both nodes have the same credentials"
                               : "start it, and check its address, the network and the firewall"});
+      if (detail::may_have_other_credentials(peer)) ++refusing_member_count;
       continue;
     }
     if (peer.is_in_other_cluster) {
@@ -356,10 +358,10 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
   }
   const std::size_t majority_count = raft::majority_of(peers.size() + 1);
   if (local_node.is_joining || reachable_member_count >= majority_count) return findings;
-  if (std::ranges::any_of(peers, detail::has_other_credentials)) {
+  if (reachable_member_count + refusing_member_count >= majority_count) {
     findings.push_back({Severity::kProblem,
-                        "with this secret or these certificates, this node reaches no majority",
-                        "correct them. The other nodes may be working, so do not recover"});
+                        "this node reaches no majority, perhaps because of a secret or certificate",
+                        "check the credentials first, because the other nodes may be working"});
   } else {
     findings.push_back({Severity::kProblem,
                         "only " + std::to_string(reachable_member_count) + " of " +

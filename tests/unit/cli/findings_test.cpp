@@ -156,11 +156,15 @@ TEST_CASE("other nodes that can't be reached are found, and a lost majority", "[
 }
 
 TEST_CASE("nodes with another secret do not count as a lost majority", "[cli][doctor]") {
-  const std::string error = GENERATE("certificate verify failed", "do not have the same secret");
+  const std::string error = GENERATE("certificate verify failed", "do not have the same secret",
+                                     "perhaps it speaks TLS: then this node needs the secret");
   const std::string text =
       shown(cli::diagnose(std::vector{peer(2, error), peer(3, error)}, node_1()));
-  CHECK_THAT(text, StartsWith("PROBLEM  with this secret or these certificates"));
+  CHECK_THAT(text, StartsWith("PROBLEM  this node reaches no majority, perhaps because"));
   CHECK_THAT(text, !ContainsSubstring("seshat recover") && !ContainsSubstring("start it"));
+  const std::vector five = {peer(2, error), peer(3, "refused"), peer(4, "refused"),
+                            peer(5, "refused")};
+  CHECK_THAT(shown(cli::diagnose(five, node_1())), StartsWith("PROBLEM  only 1 of 5 members"));
 }
 
 TEST_CASE("nodes of another cluster are found", "[cli][doctor]") {
