@@ -69,6 +69,7 @@ class MemoryDisk final : public rocksdb::FileSystem {
   }
   void set_free_space(std::uint64_t bytes) { state_->free_bytes = bytes; }
   void cut_power_at(std::uint64_t operation, std::uint64_t seed) {
+    const std::lock_guard lock(state_->mutex);
     state_->cut_at = operation;
     state_->cut_seed = seed;
   }
