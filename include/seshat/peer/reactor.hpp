@@ -278,11 +278,16 @@ class ServerStreamReactor : public StreamReactor {
   }
   void write(const grpc::ByteBuffer& write_buffer) {
     add_ref();
+    const std::lock_guard lock(tsan_write_order_mutex_);
     server_call_->stream.Write(write_buffer, write_callback_.completion_queue_tag());
   }
   // Ends the RPC with `status`. Use this function only once, while no write is in progress. No read
   // or write may follow; on_done() is called later.
   void finish(const grpc::Status& status) {
+    // Don't hold the mutex during Finish: its completion may destroy this object.
+    {
+      const std::lock_guard lock(tsan_write_order_mutex_);
+    }
     server_call_->stream.Finish(status, finish_callback_.completion_queue_tag());
   }
   void write_and_finish(const grpc::ByteBuffer& write_buffer) {
@@ -302,6 +307,9 @@ class ServerStreamReactor : public StreamReactor {
   }
   void on_last_ref_released() override { on_done(); }
 
+  // A mutex that shows ThreadSanitizer that a write precedes the next write and finish().
+  // Without it, ThreadSanitizer reports a race on a flag that gRPC's first Write sets in context().
+  std::mutex tsan_write_order_mutex_;
   const std::unique_ptr<ServerCall> server_call_;
   CompletionCallback finish_callback_{[this](bool) { release_ref(); }};
 };
