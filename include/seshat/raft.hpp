@@ -920,7 +920,7 @@ class Raft {
   struct LeadershipTransfer {
     NodeId target_id;
     std::uint64_t elapsed_ms = 0;
-    bool has_sent_timeout_now = false;
+    std::uint64_t next_timeout_now_ms = 0;  // compared with elapsed_ms
     bool waits_for_apply = false;
   };
 
@@ -2618,14 +2618,14 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
   if (role_ != Role::kLeader || leadership_transfer_) return;
   const Peer* target = to == NodeId{} ? most_advanced_voter() : find_peer(to);
   if (target == nullptr || !configuration().is_voter(target->id)) return;
-  leadership_transfer_ = LeadershipTransfer{target->id, 0, false, waits_for_apply};
+  leadership_transfer_ = LeadershipTransfer{target->id, 0, 0, waits_for_apply};
   advance_leadership_transfer(0);
 }
 
 // Continues a leadership transfer, or abandons it after an election timeout (thesis 3.10).
-// TimeoutNow is sent when the target has the complete log. From then on, the target could be
-// elected at any moment, and lease reads here would return stale data. So this leader gives up its
-// lease for the rest of the term, even if the transfer fails.
+// TimeoutNow is sent when the target has the complete log, and is repeated because it may be lost.
+// From then on, the target could be elected at any moment, and lease reads here would return stale
+// data. So this leader gives up its lease for the rest of the term, even if the transfer fails.
 inline void Raft::advance_leadership_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
   leadership_transfer_->elapsed_ms += elapsed_ms;
@@ -2635,13 +2635,15 @@ inline void Raft::advance_leadership_transfer(std::uint64_t elapsed_ms) {
     return leadership_transfer_.reset();
   }
   const Peer* peer = find_peer(leadership_transfer_->target_id);
-  if (leadership_transfer_->has_sent_timeout_now || peer->match_index < log_.last_index()) return;
+  if (leadership_transfer_->elapsed_ms < leadership_transfer_->next_timeout_now_ms) return;
+  if (peer->match_index < log_.last_index()) return;
   const bool may_still_wait_for_apply =
       leadership_transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
   if (leadership_transfer_->waits_for_apply && may_still_wait_for_apply &&
       last_applied_ < log_.last_index())
     return;
-  leadership_transfer_->has_sent_timeout_now = true;
+  leadership_transfer_->next_timeout_now_ms =
+      leadership_transfer_->elapsed_ms + config_.heartbeat_interval_ms;
   is_lease_forfeited_ = true;
   lease_until_ms_ = 0;
   send(peer->id, current_term_, TimeoutNow{});

@@ -489,6 +489,19 @@ TEST_CASE("after TimeoutNow there is no lease for the rest of the term", "[raft]
   CHECK_FALSE(leader.raft.transferring());
 }
 
+TEST_CASE("TimeoutNow is repeated after each heartbeat interval, until the transfer ends",
+          "[raft]") {
+  Solo leader = leader_of_3();
+  leader.raft.transfer_leadership(leader.now, NodeId{2});
+  for (std::uint64_t ms = 0; ms < 2'000; ms += kTickMs) {
+    INFO(ms << " ms");
+    CHECK(leader.sent<TimeoutNow>().size() == (ms < 1'000 && ms % 100 == 0 ? 1 : 0));
+    leader.tick_for(kTickMs);
+    leader.ack(2, 1, 1 + ms / 100);
+  }
+  CHECK(leader.raft.is_leader());
+}
+
 TEST_CASE("a TimeoutNow of another term is dropped", "[raft]") {
   for (const std::uint64_t term : {std::uint64_t{0}, std::uint64_t{2}, std::uint64_t{9}}) {
     Solo node = follower_of_2();
