@@ -2628,22 +2628,20 @@ inline void Raft::transfer_leadership(std::uint64_t, NodeId to, bool waits_for_a
 // data. So this leader gives up its lease for the rest of the term, even if the transfer fails.
 inline void Raft::advance_leadership_transfer(std::uint64_t elapsed_ms) {
   if (!leadership_transfer_) return;
-  leadership_transfer_->elapsed_ms += elapsed_ms;
-  if (leadership_transfer_->elapsed_ms >= config_.election_timeout_max_ms) {
+  LeadershipTransfer& transfer = *leadership_transfer_;
+  transfer.elapsed_ms += elapsed_ms;
+  if (transfer.elapsed_ms >= config_.election_timeout_max_ms) {
     has_transfer_failed_ = true;
     slow_sync_count_ = 0;  // serve clients for a while before the next attempt
     return leadership_transfer_.reset();
   }
-  const Peer* peer = find_peer(leadership_transfer_->target_id);
-  if (leadership_transfer_->elapsed_ms < leadership_transfer_->next_timeout_now_ms) return;
+  const Peer* peer = find_peer(transfer.target_id);
+  if (transfer.elapsed_ms < transfer.next_timeout_now_ms) return;
   if (peer->match_index < log_.last_index()) return;
-  const bool may_still_wait_for_apply =
-      leadership_transfer_->elapsed_ms < config_.election_timeout_max_ms / 2;
-  if (leadership_transfer_->waits_for_apply && may_still_wait_for_apply &&
-      last_applied_ < log_.last_index())
+  const bool may_still_wait_for_apply = transfer.elapsed_ms < config_.election_timeout_max_ms / 2;
+  if (transfer.waits_for_apply && may_still_wait_for_apply && last_applied_ < log_.last_index())
     return;
-  leadership_transfer_->next_timeout_now_ms =
-      leadership_transfer_->elapsed_ms + config_.heartbeat_interval_ms;
+  transfer.next_timeout_now_ms = transfer.elapsed_ms + config_.heartbeat_interval_ms;
   is_lease_forfeited_ = true;
   lease_until_ms_ = 0;
   send(peer->id, current_term_, TimeoutNow{});
