@@ -666,7 +666,9 @@ inline void Node::on_leadership_changed(GroupId group) {
   if (raft.is_leader()) disk_guard_.on_elected(groups_.replica(group));
   const NodeId previous_leader = std::exchange(last_known_leaders_[group], raft.leader());
   if (!raft.is_leader() && network_) network_->stop_repeating_heartbeats(group);
-  if (raft.is_leader() || previous_leader == cluster_member_.id()) is_status_dirty_ = true;
+  // Before the next election, the peers must learn this node's last commit; see HistoryGuard.
+  const bool has_lost_leader = previous_leader != NodeId{} && previous_leader != raft.leader();
+  if (raft.is_leader() || has_lost_leader) is_status_dirty_ = true;
   if ((raft.leader() == previous_leader && !raft.is_leader()) ||
       cluster_member_.placement().is_self_removed_from(group))
     return;
