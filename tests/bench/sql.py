@@ -150,7 +150,7 @@ def speed(rounds, seconds):
         compare("pgbench -S -c 1, a follower / the leader", rounds, lambda: pgbench(address_of(follower), seconds, "-S"),
                 lambda: pgbench(ours, seconds, "-S"), "a second", 0.55)  # fmt: skip
         reads = seconds, "-Sc", "8"
-        direct = f"host={primary.data / 'sql'} user=seshat_admin dbname=app"
+        direct = f"host={primary.data / 'sql'} user=seshat_admin dbname=app options=-csearch_path=public"
         for name, address in (("the leader", ours), ("a follower", address_of(follower))):
             compare(f"SELECT by key through {name} / direct", rounds, lambda a=address: pgbench(a, *reads), lambda: pgbench(direct, *reads), "a second")
         compare("SET during that load / without", rounds, lambda: sets_per_second(primary, lambda: load(ours)),
