@@ -28,7 +28,7 @@ namespace seshat::collections {
 class EncodedPage {
  public:
   // Takes the bytes out of `buffer`, and leaves other bytes there. Returns false if the page is
-  // damaged or empty; only load() may follow then.
+  // damaged or empty; it then has no entries.
   [[nodiscard]] bool load(std::string& buffer) {
     if (entry_count_ != 0 && bytes_ == buffer) return true;
     bytes_.swap(buffer);

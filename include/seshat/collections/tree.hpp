@@ -147,6 +147,16 @@ class Tree {
   // Changes the leaf at the search position, as EncodedPage::splice() does, and rebalances the
   // tree.
   void splice_leaf(bool removes_entry, const Entry* new_entry);
+  // Decodes only the leaf of search_path_, for a change of several of its elements.
+  PathNode& decode_leaf() {
+    PathNode& leaf = search_path_.back();
+    (void)decode(leaf.encoded.bytes(), leaf.page);
+    return leaf;
+  }
+  // Encodes the leaf after such a change, and continues with write_encoded_leaf().
+  void write_decoded_leaf(std::int64_t count_delta);
+  // Writes the changed leaf and its ancestors. Decodes them only if the tree must be rebalanced.
+  void write_encoded_leaf(std::int64_t count_delta);
   // Returns whether no page must be split, merged or encoded again after a change of the leaf.
   [[nodiscard]] bool keeps_shape(std::int64_t count_delta) const;
   // Inserts an element at the position that the last search has left in `search_path_`.
@@ -423,11 +433,21 @@ inline void Tree::erase_at_search_position() {
   splice_leaf(true, nullptr);
 }
 
-// Writes the same rows, and charges the same work, as write_leaf_and_rebalance() would.
 inline void Tree::splice_leaf(bool removes_entry, const Entry* new_entry) {
   PathNode& leaf = search_path_.back();
   leaf.encoded.splice(leaf.entry_index, removes_entry, new_entry, page_buffer_);
-  const std::int64_t count_delta = (new_entry != nullptr ? 1 : 0) - (removes_entry ? 1 : 0);
+  write_encoded_leaf((new_entry != nullptr ? 1 : 0) - (removes_entry ? 1 : 0));
+}
+
+inline void Tree::write_decoded_leaf(std::int64_t count_delta) {
+  PathNode& leaf = search_path_.back();
+  encode(leaf.page, page_buffer_);
+  (void)leaf.encoded.load(page_buffer_);  // an empty leaf is removed below
+  write_encoded_leaf(count_delta);
+}
+
+// For intact pages, writes the same rows and charges the same work as write_leaf_and_rebalance().
+inline void Tree::write_encoded_leaf(std::int64_t count_delta) {
   if (!keeps_shape(count_delta)) {
     decode_search_path();
     return write_leaf_and_rebalance(count_delta);
@@ -467,9 +487,9 @@ inline bool Tree::keeps_shape(std::int64_t count_delta) const {
 
 inline std::optional<std::string_view> Tree::next_leaf_start_key() const {
   for (std::size_t depth = search_path_.size() - 1; depth-- > 0;) {
-    const std::vector<Entry>& children = search_path_[depth].page.entries;
-    if (search_path_[depth].entry_index + 1 < children.size())
-      return children[search_path_[depth].entry_index + 1].key;
+    const PathNode& node = search_path_[depth];
+    if (node.entry_index + 1 < node.encoded.entry_count())
+      return node.encoded.entry(node.entry_index + 1).key;
   }
   return std::nullopt;
 }
@@ -491,8 +511,11 @@ inline std::uint64_t Tree::put_many(std::span<const Element> elements) {
 }
 
 inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
+  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
+  const bool is_single_change =
+      elements.size() == 1 || (next_leaf_key && elements[1].key >= *next_leaf_key);
   // With a longer key, the comparisons below may read a row, which counts as work on all replicas.
-  if (elements.size() == 1 && elements.front().key.size() < kInlineKeyPrefixBytes) {
+  if (is_single_change && elements.front().key.size() < kInlineKeyPrefixBytes) {
     const auto [key, value] = elements.front();
     const Entry old_entry = has_found_element_ ? entry_at_search_position() : Entry();
     if (has_found_element_ && has_same_inline_value(old_entry, value)) return 1;
@@ -500,10 +523,8 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
     splice_leaf(has_found_element_, &entry);
     return 1;
   }
-  decode_search_path();
-  PathNode& leaf = search_path_.back();
+  PathNode& leaf = decode_leaf();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
   std::size_t leaf_size_bytes = leaf.page.size_bytes();
   std::size_t stored_count = 0;
   std::int64_t added_count = 0;
@@ -530,7 +551,7 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++added_count;
     }
   }
-  if (has_replaced_value || added_count > 0) write_leaf_and_rebalance(added_count);
+  if (has_replaced_value || added_count > 0) write_decoded_leaf(added_count);
   return stored_count;
 }
 
@@ -550,8 +571,7 @@ inline void Tree::insert_many_at(std::uint64_t rank, std::span<const Element> el
 
 // Inserts elements until the leaf is so large that it must be split.
 inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
-  decode_search_path();
-  PathNode& leaf = search_path_.back();
+  PathNode& leaf = decode_leaf();
   std::size_t leaf_size_bytes = leaf.page.size_bytes();
   std::vector<Entry> new_entries;
   for (const auto& [key, value] : elements) {
@@ -563,7 +583,7 @@ inline std::size_t Tree::insert_in_leaf(std::span<const Element> elements) {
   entries.insert(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index),
                  new_entries.begin(), new_entries.end());
   leaf.entry_index += new_entries.size() - 1;
-  write_leaf_and_rebalance(static_cast<std::int64_t>(new_entries.size()));
+  write_decoded_leaf(static_cast<std::int64_t>(new_entries.size()));
   return new_entries.size();
 }
 
@@ -580,15 +600,15 @@ inline std::uint64_t Tree::erase_many(std::span<const std::string_view> keys) {
 
 inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
                                        std::uint64_t& erased_count) {
-  if (keys.size() == 1 && keys.front().size() < kInlineKeyPrefixBytes) {  // see put_in_leaf()
+  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
+  const bool is_single_change = keys.size() == 1 || (next_leaf_key && keys[1] >= *next_leaf_key);
+  if (is_single_change && keys.front().size() < kInlineKeyPrefixBytes) {  // see put_in_leaf()
     erased_count += has_found_element_ ? 1 : 0;
     if (has_found_element_) erase_at_search_position();
     return 1;
   }
-  decode_search_path();
-  PathNode& leaf = search_path_.back();
+  PathNode& leaf = decode_leaf();
   std::vector<Entry>& entries = leaf.page.entries;
-  const std::optional<std::string_view> next_leaf_key = next_leaf_start_key();
   std::size_t handled_key_count = 0;
   std::int64_t count_delta = 0;
   for (const std::string_view key : keys) {
@@ -603,7 +623,7 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
     --count_delta;
   }
-  if (count_delta != 0) write_leaf_and_rebalance(count_delta);
+  if (count_delta != 0) write_decoded_leaf(count_delta);
   erased_count += static_cast<std::uint64_t>(-count_delta);
   return handled_key_count;
 }

@@ -422,12 +422,49 @@ std::uint64_t hash_of_random_changes(std::uint32_t seed, int change_count) {
   return hash;
 }
 
+// The same for changes of many elements. They are in one leaf, or far apart.
+std::uint64_t hash_of_random_bulk_changes(bool has_keys) {
+  tests::CountingBatch stored;
+  HashingBatch hashed(stored);
+  BudgetedBatch batch(hashed);
+  PageAllocator allocator;
+  collections::TreeRoot root;
+  std::mt19937 random(1);
+  std::uint64_t hash = 0;
+  for (int i = 0; i < 2000; ++i) {
+    PageRows rows(batch, {}, allocator);
+    collections::Tree tree(rows, root);
+    std::vector<std::string> keys(1 + random() % 40);
+    const std::size_t max_gap = random() % 2 == 0 ? 1 : 100;
+    std::size_t number = 10'000 + random() % 4000;
+    for (std::string& key : keys) {
+      number += 1 + random() % max_gap;
+      if (has_keys)
+        key = std::to_string(number) + std::string(number % 9 == 0 ? 120 + number % 7 : 0, 'k');
+    }
+    const std::string value(random() % 20 == 0 ? 600 : random() % 3 * 60, 'v');
+    std::vector<Element> elements;
+    for (const std::string& key : keys) elements.push_back({key, value});
+    const bool grows = random() % 10 < (i / 500 % 2 == 0 ? 9U : 1U);
+    const std::uint64_t rank = random() % (tree.size() + 1);
+    if (has_keys && grows) hash += tree.put_many(elements);
+    if (has_keys && !grows)
+      hash += tree.erase_many(std::vector<std::string_view>(keys.begin(), keys.end()));
+    if (!has_keys && grows) tree.insert_many_at(rank, elements);
+    if (!has_keys && !grows) tree.erase_range(rank, keys.size());
+    hash = hash * 31 + hashed.changes_hash() + batch.used_work_units();
+  }
+  return hash;
+}
+
 }  // namespace
 
 TEST_CASE("a tree writes the same rows and counts the same work as in release 1.1",
           "[collections]") {
   CHECK(hash_of_random_changes(0, 20'000) == 0x91a44edf05f130af);
   CHECK(hash_of_random_changes(1, 20'000) == 0x6cfe080de1ff9afb);
+  CHECK(hash_of_random_bulk_changes(true) == 0x27b39c19fb6a4767);
+  CHECK(hash_of_random_bulk_changes(false) == 0x5efb575bb8be7313);
 }
 
 }  // namespace seshat::tree_test
