@@ -39,7 +39,8 @@ inside() {
 }
 
 remove_fresh_debian() {
-  if mountpoint -q "$dir"; then umount --recursive "$dir"; fi
+  # A node that was just stopped may still use its files.
+  if mountpoint -q "$dir"; then umount --recursive --lazy "$dir"; fi
   if [ $keep = yes ]; then echo "kept: $dir"; else rm -rf --one-file-system "$dir"; fi
 }
 
