@@ -2,13 +2,18 @@
 #ifndef SESHAT_TESTS_SIM_SHARD_TRIALS_HPP
 #define SESHAT_TESTS_SIM_SHARD_TRIALS_HPP
 
+#include <algorithm>
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "linearizability/commands.hpp"
 #include "sim/cluster.hpp"
+#include "sim/question.hpp"
+#include "sim/queues.hpp"
 #include "sim/scenario.hpp"
 #include "sim/sessions.hpp"
 #include "sim/world.hpp"
@@ -29,11 +34,16 @@ class ShardTrials {
   void fill_log();
   // The preferred leader returns, but gets no entries. It must lead only after it has caught up.
   void hold_back_preferred_leader();
+  // The decision of an MSET stays in its leader's log until the client has an error. It may still
+  // commit, so the error must not say that nothing was done. `ask` uses database 0.
+  void delay_decision(const Ask& ask);
 
  private:
+  using FutureReply = std::shared_ptr<std::optional<resp::Value>>;
+
   [[nodiscard]] NodeId await_leader();
-  [[nodiscard]] std::shared_ptr<bool> write(NodeId node, std::uint32_t database,
-                                            const std::string& value);
+  [[nodiscard]] FutureReply send(NodeId node, std::uint32_t database,
+                                 const std::vector<std::string>& words);
   void expect_write(NodeId node, std::uint32_t database, const std::string& when);
 
   World& world_;
@@ -49,7 +59,8 @@ inline void ShardTrials::fill_log() {
   const NodeId leader = await_leader();
   const ShardFault fault{shard_, ShardFault::kEntries};
   cluster_.begin(fault);
-  (void)write(leader, database_, std::string(scenario_.raft.max_log_memory_size_bytes, 'x'));
+  (void)send(leader, database_,
+             {"SET", "trial", std::string(scenario_.raft.max_log_memory_size_bytes, 'x')});
   // Rarely, a lost message or a handover prevents that. The mutant stuck-shard-pauses-all shows
   // that the trial works.
   world_.run_until(world_.now_us() + kSecond,
@@ -85,6 +96,21 @@ inline void ShardTrials::hold_back_preferred_leader() {
   must(leads(), "no progress", "the preferred leader does not get its shard back");
 }
 
+inline void ShardTrials::delay_decision(const Ask& ask) {
+  const NodeId node = await_leader();
+  const ShardFault fault{std::ranges::max(scenario_.routing.shards()), ShardFault::kEntries};
+  cluster_.begin(fault);
+  const FutureReply reply =
+      send(node, 0, {"MSET", "late{k0}", "v", "late{k1}", "v", "late{k2}", "v"});
+  world_.run_until(world_.now_us() + patience_us_, [reply] { return reply->has_value(); });
+  cluster_.end(fault);
+  must(reply->has_value(), "no progress", "MSET is not answered while a shard is stuck");
+  const std::string& text = (*reply)->text;
+  const std::int64_t keys = ask({"EXISTS", "late{k0}", "late{k1}", "late{k2}"}).integer;
+  must(keys == 0 || (keys == 3 && is_unknown(text)), "false error",
+       "MSET wrote " + std::to_string(keys) + " of 3 keys, and replied: " + text);
+}
+
 inline NodeId ShardTrials::await_leader() {
   const auto is_led = [this] { return cluster_.leader_of(shard_) != nullptr; };
   world_.run_until(world_.now_us() + patience_us_, is_led);
@@ -92,29 +118,31 @@ inline NodeId ShardTrials::await_leader() {
   return cluster_.leader_of(shard_)->id();
 }
 
-// On a new connection. The result becomes true when the write is acknowledged.
-inline std::shared_ptr<bool> ShardTrials::write(NodeId node, std::uint32_t database,
-                                                const std::string& value) {
-  const auto is_done = std::make_shared<bool>(false);
+// Sends a command on a new connection.
+inline ShardTrials::FutureReply ShardTrials::send(NodeId node, std::uint32_t database,
+                                                  const std::vector<std::string>& words) {
+  const auto future = std::make_shared<std::optional<resp::Value>>();
   SessionRequest request;
   request.client = request.connection = ++clients_;
   request.opens = true;
   request.database = database;
-  request.bytes = test::bytes_of({"SET", "trial", value});
+  request.max_transaction_bytes = 1U << 20;
+  request.bytes = test::bytes_of(words);
   request.replies = 1;
-  request.answer = [is_done](const SessionReply& reply) {
-    *is_done = !reply.broken && reply.replies[0].text == "OK";
+  request.answer = [future](const SessionReply& reply) {
+    if (!reply.broken) *future = reply.replies[0];
   };
   cluster_.serve(node, std::move(request));
-  return is_done;
+  return future;
 }
 
 inline void ShardTrials::expect_write(NodeId node, std::uint32_t database,
                                       const std::string& when) {
   for (const std::uint64_t end_us = world_.now_us() + patience_us_; world_.now_us() < end_us;) {
-    const std::shared_ptr<bool> is_done = write(node, database, "v");
-    world_.run_until(world_.now_us() + kSecond, [is_done] { return *is_done; });
-    if (*is_done) return;
+    const FutureReply reply = send(node, database, {"SET", "trial", "v"});
+    const auto is_done = [reply] { return *reply && (*reply)->text == "OK"; };
+    world_.run_until(world_.now_us() + kSecond, is_done);
+    if (is_done()) return;
   }
   throw Violation("no progress", "no write committed " + when);
 }

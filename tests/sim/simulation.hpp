@@ -282,6 +282,7 @@ inline void Simulation::play() {
     ShardTrials trials(world_, scenario_, cluster_, patience_us());
     trials.fill_log();
     trials.hold_back_preferred_leader();
+    trials.delay_decision(asked);
   } else if (scenario_.queue_clients > 0) {
     queues_.check(asked);
     groups_.check(asked);
@@ -442,7 +443,7 @@ inline void Simulation::ask_until_answered(
   request.connection = ++probes_;
   request.opens = true;
   request.database = database;
-  if (scenario_.moves_keys) request.max_transaction_bytes = 1 << 20;
+  if (scenario_.moves_keys || scenario_.is_multi_shard) request.max_transaction_bytes = 1 << 20;
   request.bytes = test::bytes_of(words);
   request.replies = 1;
   request.answer = [reply, again](const SessionReply& answer) {
