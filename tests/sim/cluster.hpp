@@ -32,7 +32,8 @@ struct ShardFault {
   enum Lost : std::uint8_t { kMessages, kEntries };
   GroupId shard;
   Lost lost;
-  NodeId to = {};  // 0: to any node
+  NodeId to = {};    // 0: to any node
+  NodeId from = {};  // 0: from any node
 
   friend bool operator==(const ShardFault&, const ShardFault&) = default;
 };
@@ -115,7 +116,7 @@ class Cluster final : private ProcessHost, private PacketReceiver {
   // Whether Seshat promises to survive set_back(id) now; see old_disks.hpp.
   [[nodiscard]] bool may_set_back(NodeId id) const;
   // The process ends, and the machine gets the last copy of its disk.
-  void set_back(NodeId id);
+  void set_back(NodeId id, OldDisks::Votes votes = OldDisks::Votes::kLost);
 
  private:
   void start(NodeId id);
@@ -260,6 +261,7 @@ inline void Cluster::jump_wall(NodeId id, std::int64_t ms) {
 inline void damage(Packet& packet, const ShardFault& fault) {
   auto* frame = std::get_if<Frame>(&packet.body);
   if (frame == nullptr || (fault.to != NodeId{} && fault.to != packet.to)) return;
+  if (fault.from != NodeId{} && fault.from != packet.from) return;
   const auto is_hit = [&](const PeerMessage& message) { return message.group == fault.shard; };
   if (fault.lost == ShardFault::kMessages) std::erase_if(frame->messages, is_hit);
   for (PeerMessage& message : frame->messages) {
@@ -500,12 +502,12 @@ inline bool Cluster::may_set_back(NodeId id) const {
   });
 }
 
-inline void Cluster::set_back(NodeId id) {
+inline void Cluster::set_back(NodeId id, OldDisks::Votes votes) {
   trace(id, "is set back to an old copy of its disk");
   ++world_.counters().old_disks;
   end_process(id);
   checks_.set_back(id);
-  old_disks_.set_back(machine(id));
+  old_disks_.set_back(machine(id), votes);
   reset_connections(id);
 }
 

@@ -1,9 +1,12 @@
-// Trials at the end of a run, when the cluster is healthy: nodes are copied, or a leader falls sick.
+// Trials at the end of a run, when the cluster is healthy: nodes are copied, or a leader falls sick
+// or is set back.
 #ifndef SESHAT_TESTS_SIM_NODE_TRIALS_HPP
 #define SESHAT_TESTS_SIM_NODE_TRIALS_HPP
 
+#include <iterator>
 #include <memory>
 #include <string>
+#include <vector>
 
 #include "sim/cluster.hpp"
 
@@ -56,6 +59,33 @@ class NodeTrials {
       cluster_.packets().lose_large(leader().id(), 1);
     }
     must(write(5 * kSecond), "stuck leader", [this] { return cluster_.states(); });
+  }
+
+  // A minority is down and misses a write. The leader then returns with a disk from before that
+  // write, and the minority returns, too. Together they could elect a leader that lacks the write.
+  // The other nodes must prevent that: they report their last commit as soon as they lose the leader.
+  void set_back_leader() {
+    (void)write_for(2 * kSecond);
+    must(write(5 * kSecond), "no progress", "before the disks are copied");
+    cluster_.copy_disks();
+    const NodeId old_leader = leader().id();
+    std::vector<NodeId> absent = cluster_.others(old_leader);
+    const std::vector witnesses(absent.begin() + std::ssize(absent) / 2, absent.end());
+    absent.resize(absent.size() / 2);
+    for (const NodeId id : absent) kill(id);
+    must(write(5 * kSecond), "no progress", "while a minority is down");
+    const Index last_write = leader().commit_index();
+    world_.run_until(world_.now_us() + 5 * kSecond, [&] {
+      return cluster_.process(witnesses.front())->raft(shard_).commit_index() >= last_write;
+    });
+    cluster_.set_back(old_leader, OldDisks::Votes::kDelivered);
+    cluster_.try_start(old_leader);
+    for (const NodeId id : absent) cluster_.try_start(id);
+    // A witness would usually win the election, so its Raft messages are lost. Its status arrives.
+    for (const NodeId id : witnesses) cluster_.begin({shard_, ShardFault::kMessages, {}, id});
+    (void)write_for(2 * kSecond);
+    for (const NodeId id : witnesses) cluster_.end({shard_, ShardFault::kMessages, {}, id});
+    must(write(8 * kSecond), "no progress", [this] { return cluster_.states(); });
   }
 
  private:

@@ -10,13 +10,14 @@
 // - No election is under way at that moment, and no replaced leader is in office
 //   (Cluster::may_set_back).
 // - A majority of the others elects the leaders until the node knows, or has all entries again:
-//   requests for votes from and to the node are lost.
+//   requests for votes from and to the node are lost. Only NodeTrials::set_back_leader() delivers them.
 //
 // All other faults continue. Once the node knows, it must refuse its vote by itself.
 #ifndef SESHAT_TESTS_SIM_OLD_DISKS_HPP
 #define SESHAT_TESTS_SIM_OLD_DISKS_HPP
 
 #include <algorithm>
+#include <cstdint>
 #include <iterator>
 #include <map>
 #include <utility>
@@ -32,6 +33,9 @@ namespace seshat::sim {
 
 class OldDisks {
  public:
+  // What happens to requests for votes from and to a node that does not know that it was set back.
+  enum class Votes : std::uint8_t { kLost, kDelivered };
+
   // A disk that was never used is not copied: to get it back is to lose the disk.
   void copy(const Machine& machine) {
     if (machine.disk.durable().groups.at(kSystemGroup).last_index() == Index{}) return;
@@ -39,8 +43,9 @@ class OldDisks {
   }
   [[nodiscard]] bool has_copy(NodeId node) const { return copies_.contains(node); }
 
-  void set_back(Machine& machine) {
+  void set_back(Machine& machine, Votes votes) {
     machine_ = &machine;
+    votes_ = votes;
     for (const auto& [group, image] : machine.disk.written().groups) {
       lost_[group] = {image.hard_state.term, end_of(group, image)};
     }
@@ -66,6 +71,7 @@ class OldDisks {
 
   // Whether the packet must be lost.
   [[nodiscard]] bool holds_back(const Packet& packet) const {
+    if (votes_ == Votes::kDelivered) return false;
     if (lost_.empty() || (packet.from != machine_->id && packet.to != machine_->id)) return false;
     const auto* frame = std::get_if<Frame>(&packet.body);
     return frame != nullptr && std::ranges::any_of(frame->messages, [this](const auto& message) {
@@ -95,7 +101,8 @@ class OldDisks {
 
   std::map<NodeId, Copy> copies_;
   const Machine* machine_ = nullptr;  // the last one that was set back
-  std::map<GroupId, Lost> lost_;      // of groups in which it has not caught up
+  Votes votes_ = Votes::kLost;
+  std::map<GroupId, Lost> lost_;  // of groups in which it has not caught up
 };
 
 }  // namespace seshat::sim

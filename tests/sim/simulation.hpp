@@ -301,6 +301,7 @@ inline void Simulation::play() {
   if (scenario_.replication_factor > 1) {
     if (scenario_.plot == "clones") NodeTrials(world_, scenario_, cluster_).start_clones();
     if (scenario_.plot == "sick-leader") NodeTrials(world_, scenario_, cluster_).sicken_leader();
+    if (scenario_.plot == "old-leader") NodeTrials(world_, scenario_, cluster_).set_back_leader();
   }
   if (scenario_.auto_joins) try_lost_founders(world_, scenario_, cluster_);
 }
