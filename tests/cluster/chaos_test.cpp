@@ -16,6 +16,14 @@ namespace {
 // election timeouts, and once more after a split vote.
 constexpr Milliseconds kSilentFailover = 2 * kMaxElectionTimeout + 2 * kMargin;
 
+// Returns the last entry that `follower` has acknowledged to `leader`.
+std::uint64_t match_index(const Chaos& chaos, int leader, int follower) {
+  const std::string peer = chaos.cluster.info(leader, "raft")
+                               .value()
+                               .at("raft_group_1_peer_" + std::to_string(follower));
+  return std::stoull(peer.substr(peer.find('=') + 1));
+}
+
 // ---- Common checks ------------------------------------------------------------------------------
 
 // A node without a majority must refuse all reads and writes.
@@ -142,6 +150,11 @@ TEST_CASE("chaos 4, partial partition: writes continue while one link is cut", "
     chaos.fault(what);
     REQUIRE(chaos.load->await_writes(800, 10s));
     chaos.network.heal();
+    // A link that was silent for long must reconnect. Until then, the next cut would be a second one.
+    const std::uint64_t last_index =
+        chaos.cluster.figure(leader, "raft", "raft_group_1_last_index");
+    for (const int follower : followers)
+      REQUIRE(eventually(10s, [&] { return match_index(chaos, leader, follower) > last_index; }));
   };
   chaos.network.cut(leader, followers[0]);
   lasts("a follower receives nothing from the leader");
