@@ -15,4 +15,5 @@ def test_chaos(network, options):
     for number in range(1, 10):
         Host(network, f"kv-{number}")
     variables = {"CHAOS_HOSTS": str(network.folder), "CHAOS_SECONDS": str(options.seconds or 60), "SESHAT_BIN": SESHAT}
-    subprocess.run([RELAY.with_name("cluster_tests"), options.catch or "[chaos]"], env=os.environ | variables, check=True)
+    command = [RELAY.with_name("cluster_tests"), "--warn", "NoTests", options.catch or "[chaos]"]
+    subprocess.run(command, env=os.environ | variables, check=True)
