@@ -106,6 +106,7 @@ inline void ShardTrials::delay_decision(const Ask& ask) {
   cluster_.end(fault);
   must(reply->has_value(), "no progress", "MSET is not answered while a shard is stuck");
   const std::string& text = (*reply)->text;
+  must(text != "OK", "lost write", "MSET was acknowledged before its decision could commit");
   const std::int64_t keys = ask({"EXISTS", "late{k0}", "late{k1}", "late{k2}"}).integer;
   must(keys == 0 || (keys == 3 && is_unknown(text)), "false error",
        "MSET wrote " + std::to_string(keys) + " of 3 keys, and replied: " + text);
