@@ -177,30 +177,9 @@ inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 
 enum class ParseStatus : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
 
-// Appends a varint as in Protocol Buffers: seven bits in each byte, the lowest first.
-inline void append_varint(std::uint64_t number, std::string& out) {
-  for (; number >= 0x80; number >>= 7) out += static_cast<char>(number | 0x80);
-  out += static_cast<char>(number);
-}
-
-// Removes a varint from the front of `bytes` and returns it. Returns nullopt if it is truncated or
-// has more than 64 bits.
-[[nodiscard]] inline std::optional<std::uint64_t> take_varint(std::string_view& bytes) {
-  std::uint64_t number = 0;
-  for (std::size_t i = 0; i < bytes.size() && i < 10; ++i) {
-    const auto byte = static_cast<unsigned char>(bytes[i]);
-    if (i == 9 && byte > 1) return std::nullopt;
-    number |= std::uint64_t{byte & 0x7fU} << (7 * i);
-    if (byte >= 0x80) continue;
-    bytes.remove_prefix(i + 1);
-    return number;
-  }
-  return std::nullopt;
-}
-
 // Appends `bytes`, prefixed with their size as a varint.
 inline void append_length_prefixed(std::string_view bytes, std::string& out) {
-  append_varint(bytes.size(), out);
+  append_varint(out, bytes.size());
   out += bytes;
 }
 
@@ -248,10 +227,6 @@ struct SparseString {
 
 namespace detail {
 
-inline std::size_t varint_size(std::uint64_t number) {
-  return static_cast<std::size_t>(std::bit_width(number | 1) + 6) / 7;
-}
-
 // Parses the bytes of a record that follow its size prefix. `body` must not be empty.
 inline ParseStatus parse_record(std::string_view body, Record& record) {
   record.type = static_cast<RecordType>(body.front());
@@ -278,13 +253,12 @@ inline ParseStatus parse_record(std::string_view body, Record& record) {
 inline void append_record(const Record& record, std::string& out) {
   const std::uint64_t expires_at_ms =
       record.expires_at_ms ? *record.expires_at_ms + (*record.expires_at_ms == 0 ? 1 : 0) : 0;
-  append_varint(1 + detail::varint_size(record.database) + detail::varint_size(expires_at_ms) +
-                    detail::varint_size(record.key.size()) + record.key.size() +
-                    record.value.size(),
-                out);
+  append_varint(out, 1 + varint_size_bytes(record.database) + varint_size_bytes(expires_at_ms) +
+                         varint_size_bytes(record.key.size()) + record.key.size() +
+                         record.value.size());
   out += static_cast<char>(record.type);
-  append_varint(record.database, out);
-  append_varint(expires_at_ms, out);
+  append_varint(out, record.database);
+  append_varint(out, expires_at_ms);
   append_length_prefixed(record.key, out);
   out += record.value;
 }
@@ -294,7 +268,8 @@ inline void append_record(const Record& record, std::string& out) {
 [[nodiscard]] inline ParseStatus take_record(std::string_view& bytes, Record& record) {
   std::string_view after_size_prefix = bytes;
   const auto size = take_varint(after_size_prefix);
-  if (!size) return bytes.size() < 10 ? ParseStatus::kIncomplete : ParseStatus::kDamaged;
+  if (!size)
+    return bytes.size() < kMaxVarintSizeBytes ? ParseStatus::kIncomplete : ParseStatus::kDamaged;
   if (*size == 0 || *size > kMaxRecordSizeBytes) return ParseStatus::kDamaged;
   if (after_size_prefix.size() < *size) return ParseStatus::kIncomplete;
   const ParseStatus status = detail::parse_record(after_size_prefix.substr(0, *size), record);
@@ -365,7 +340,7 @@ using StreamItem = std::vector<std::string_view>;
 
 [[nodiscard]] inline std::string serialize_stream_item(const StreamItem& item) {
   std::string bytes;
-  append_varint(item.size(), bytes);
+  append_varint(bytes, item.size());
   for (const std::string_view word : item) append_length_prefixed(word, bytes);
   return bytes;
 }
@@ -439,14 +414,14 @@ struct Element {
 // collection, or 0 if unknown.
 inline void append_elements_header(std::uint64_t first_element_index, std::uint64_t total_elements,
                                    std::string& out) {
-  append_varint(first_element_index, out);
-  append_varint(total_elements, out);
+  append_varint(out, first_element_index);
+  append_varint(out, total_elements);
 }
 
 inline void append_element(RecordType type, const Element& element, std::string& out) {
   append_length_prefixed(element.name, out);
   if (is_hash(type)) append_length_prefixed(element.value, out);
-  if (type == RecordType::kExpiringHash) append_varint(element.expires_at_ms, out);
+  if (type == RecordType::kExpiringHash) append_varint(out, element.expires_at_ms);
   if (type != RecordType::kSortedSet) return;
   append_little_endian(out, std::bit_cast<std::uint64_t>(element.score), sizeof(double));
 }

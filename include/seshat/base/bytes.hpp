@@ -3,6 +3,7 @@
 //
 //   append_big_endian(out, 0x0102, 4)       00 00 01 02      the highest byte first
 //   append_little_endian(out, 0x0102, 4)    02 01 00 00      the lowest byte first
+//   append_varint(out, 0x0102)              82 02            7 bits in each byte; 80 means "more"
 //   append_hex(out, 0x0102, 4)              "0102"
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
@@ -18,6 +19,7 @@
 #include <cstring>
 #include <memory>
 #include <new>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <tuple>
@@ -63,6 +65,53 @@ template <class Number>
 [[nodiscard]] constexpr std::uint64_t read_big_endian(std::string_view bytes) {
   std::uint64_t number = 0;
   for (const char byte : bytes) number = number << 8 | static_cast<unsigned char>(byte);
+  return number;
+}
+
+// A varint is a number as in Protocol Buffers: seven bits in each byte, the lowest first.
+inline constexpr std::size_t kMaxVarintSizeBytes = 10;
+
+// Returns the size of `number` as a varint. The formula equals (bits + 6) / 7, without the slow
+// division.
+[[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t number) {
+  return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
+}
+
+// Writes `number` as a varint at `position`, which must have room. Returns the position after it.
+[[nodiscard]] inline char* write_varint(char* position, std::uint64_t number) {
+  for (; number >= 0x80; number >>= 7) *position++ = static_cast<char>(number | 0x80);
+  *position++ = static_cast<char>(number);
+  return position;
+}
+
+inline void append_varint(std::string& out, std::uint64_t number) {
+  for (; number >= 0x80; number >>= 7) out += static_cast<char>(number | 0x80);
+  out += static_cast<char>(number);
+}
+
+// Decodes the varint at `position` into `number`, and returns the position after it. Returns
+// nullptr if the varint does not end before `end`, or has more than 64 bits.
+[[nodiscard]] inline const char* decode_varint(const char* position, const char* end,
+                                               std::uint64_t& number) {
+  constexpr unsigned kLastByteShiftBits = 7 * (kMaxVarintSizeBytes - 1);
+  std::uint64_t decoded = 0;
+  for (unsigned shift = 0; shift <= kLastByteShiftBits && position != end; shift += 7) {
+    const auto byte = static_cast<unsigned char>(*position++);
+    decoded |= std::uint64_t{byte & 0x7FU} << shift;
+    if (byte >= 0x80) continue;
+    number = decoded;
+    return shift < kLastByteShiftBits || byte <= 1 ? position : nullptr;
+  }
+  return nullptr;
+}
+
+// Removes a varint from the front of `bytes` and returns it. If it is truncated or has more than 64
+// bits, returns nullopt and leaves `bytes` unchanged.
+[[nodiscard]] inline std::optional<std::uint64_t> take_varint(std::string_view& bytes) {
+  std::uint64_t number = 0;
+  const char* after = decode_varint(bytes.data(), bytes.data() + bytes.size(), number);
+  if (after == nullptr) return std::nullopt;
+  bytes.remove_prefix(static_cast<std::size_t>(after - bytes.data()));
   return number;
 }
 

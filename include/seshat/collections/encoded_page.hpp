@@ -7,7 +7,7 @@
 //
 // The format is that of collections/page.hpp.
 //
-// Threads: none inside. Copy: this file and page.hpp.
+// Threads: none inside. Copy: this file, page.hpp and base/bytes.hpp.
 #ifndef SESHAT_COLLECTIONS_ENCODED_PAGE_HPP
 #define SESHAT_COLLECTIONS_ENCODED_PAGE_HPP
 

@@ -13,12 +13,11 @@
 // A child's separator is <= all keys in its subtree, and > all keys of earlier children. The first
 // child of a page has no separator. A list has no keys, so its separators are empty.
 //
-// Threads: none inside. Copy: this file alone; it needs only the standard library.
+// Threads: none inside. Copy: this file and base/bytes.hpp.
 #ifndef SESHAT_COLLECTIONS_PAGE_HPP
 #define SESHAT_COLLECTIONS_PAGE_HPP
 
 #include <algorithm>
-#include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <limits>
@@ -26,6 +25,8 @@
 #include <string>
 #include <string_view>
 #include <vector>
+
+#include "seshat/base/bytes.hpp"
 
 namespace seshat::collections {
 
@@ -80,24 +81,6 @@ void encode(const Page& page, std::string& out);
 
 // ---- Numbers ------------------------------------------------------------------------------------
 
-// Returns the size of `number` as a varint. The formula equals (bits + 6) / 7, without the slow
-// division.
-[[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t number) {
-  return (static_cast<std::size_t>(std::bit_width(number | 1)) * 9 + 64) / 64;
-}
-
-// Writes `number` as a varint at `position`, and returns the position after it.
-[[nodiscard]] inline char* write_varint(char* position, std::uint64_t number) {
-  for (; number >= 0x80; number >>= 7) *position++ = static_cast<char>(number | 0x80);
-  *position++ = static_cast<char>(number);
-  return position;
-}
-
-inline void append_varint(std::string& out, std::uint64_t number) {
-  for (; number >= 0x80; number >>= 7) out += static_cast<char>(number | 0x80);
-  out += static_cast<char>(number);
-}
-
 // Reads varints and strings from a buffer. After an error, every result is 0 or empty.
 class ByteReader {
  public:
@@ -129,12 +112,10 @@ class ByteReader {
  private:
   [[nodiscard]] std::uint64_t read_multibyte_varint() {
     std::uint64_t number = 0;
-    for (int shift = 0; shift < 64 && position_ != end_; shift += 7) {
-      const auto byte = static_cast<unsigned char>(*position_++);
-      number |= static_cast<std::uint64_t>(byte & 0x7F) << shift;
-      if (byte < 0x80) return number;
-    }
-    return fail();
+    const char* after = decode_varint(position_, end_, number);
+    if (after == nullptr) return fail();
+    position_ = after;
+    return number;
   }
   // Marks the input as invalid and skips the rest of it. Always returns 0.
   std::uint64_t fail() {

@@ -19,13 +19,12 @@
 // ones, and checks every length. After invalid input, ok() returns false. Protobuf groups, field
 // number 0, and numbers that overflow are all invalid.
 //
-// Threads: none inside. Copy: this file alone; it needs only the standard library.
+// Threads: none inside. Copy: this file and base/bytes.hpp.
 #ifndef SESHAT_FORMAT_WIRE_HPP
 #define SESHAT_FORMAT_WIRE_HPP
 
 #include <algorithm>
 #include <array>
-#include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <limits>
@@ -33,17 +32,11 @@
 #include <string>
 #include <string_view>
 
+#include "seshat/base/bytes.hpp"
+
 namespace seshat::wire {
 
 enum class Type : std::uint8_t { kVarint = 0, kFixed64 = 1, kBytes = 2, kFixed32 = 5 };
-
-inline constexpr std::size_t kMaxVarintSizeBytes = 10;
-
-// Returns the encoded size of `value`: one byte for every 7 bits. For up to 64 bits, the formula
-// equals (bits + 6) / 7, but avoids the slow division.
-[[nodiscard]] constexpr std::size_t varint_size_bytes(std::uint64_t value) {
-  return (static_cast<std::size_t>(std::bit_width(value | 1)) * 9 + 64) / 64;
-}
 
 // Returns the protobuf tag for a field number and wire type.
 [[nodiscard]] constexpr std::uint32_t make_tag(std::uint32_t field_number, Type type) {
@@ -129,15 +122,8 @@ class Writer {
  private:
   void write_tag_and_varint(std::uint32_t tag, std::uint64_t number) {
     if (buffered_bytes_ + 2 * kMaxVarintSizeBytes > kBufferSizeBytes) flush();
-    write_varint(tag);
-    write_varint(number);
-  }
-  // Appends `number` to the buffer as a varint. The buffer must have enough room.
-  void write_varint(std::uint64_t number) {
-    char* cursor = buffer_.data() + buffered_bytes_;
-    for (; number >= 0x80; number >>= 7) *cursor++ = static_cast<char>(number | 0x80);
-    *cursor++ = static_cast<char>(number);
-    buffered_bytes_ = static_cast<std::size_t>(cursor - buffer_.data());
+    const char* end = write_varint(write_varint(buffer_.data() + buffered_bytes_, tag), number);
+    buffered_bytes_ = static_cast<std::size_t>(end - buffer_.data());
   }
 
   // Varints are collected in a buffer of this size, because appending them to `out_` one by one
@@ -206,17 +192,9 @@ class Reader {
   }
   // Reads a varint of up to ten bytes. Returns false if it is truncated or exceeds 64 bits.
   [[nodiscard]] bool read_multibyte_varint(std::uint64_t& value) {
-    constexpr unsigned kLastByteShiftBits = 7 * (kMaxVarintSizeBytes - 1);
-    value = 0;
-    const char* position = cursor_;
-    for (unsigned shift = 0; shift <= kLastByteShiftBits && position != end_; shift += 7) {
-      const auto byte = static_cast<unsigned char>(*position++);
-      value |= std::uint64_t{byte & 0x7FU} << shift;
-      if (byte >= 0x80) continue;
-      cursor_ = position;
-      return shift < kLastByteShiftBits || byte <= 1;
-    }
-    return false;
+    const char* after = decode_varint(cursor_, end_, value);
+    if (after != nullptr) cursor_ = after;
+    return after != nullptr;
   }
   [[nodiscard]] bool read_field_payload() {
     if (wire_type_ == Type::kVarint) return read_varint(varint_value_);

@@ -26,6 +26,7 @@
 #include <vector>
 
 #include "seshat/backup/record.hpp"
+#include "seshat/base/bytes.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/ordered_map.hpp"
@@ -65,7 +66,7 @@ class LibraryListReader {
 
   // Reads a varint. On failure, marks the input as damaged and returns 0.
   [[nodiscard]] std::uint64_t read_varint() {
-    const auto value = backup::take_varint(unread_bytes_);
+    const auto value = take_varint(unread_bytes_);
     if (!value) mark_damaged();
     return value.value_or(0);
   }
@@ -91,20 +92,15 @@ class LibraryListReader {
   bool is_damaged_ = false;
 };
 
-inline void append_length_prefixed(std::string_view text, std::string& out) {
-  backup::append_varint(text.size(), out);
-  out += text;
-}
-
 inline void append_library(const FunctionLibrary& library, std::string& out) {
-  append_length_prefixed(library.name, out);
-  append_length_prefixed(library.sha1, out);
-  backup::append_varint(library.functions.size(), out);
+  backup::append_length_prefixed(library.name, out);
+  backup::append_length_prefixed(library.sha1, out);
+  append_varint(out, library.functions.size());
   for (const script::LibraryFunction& function : library.functions) {
-    append_length_prefixed(function.name, out);
-    backup::append_varint(function.flags, out);
-    backup::append_varint(function.description ? 1 : 0, out);
-    if (function.description) append_length_prefixed(*function.description, out);
+    backup::append_length_prefixed(function.name, out);
+    append_varint(out, function.flags);
+    append_varint(out, function.description ? 1 : 0);
+    if (function.description) backup::append_length_prefixed(*function.description, out);
   }
 }
 

@@ -42,6 +42,7 @@
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/backup/rdb_file.hpp"
 #include "seshat/backup/record.hpp"
+#include "seshat/base/bytes.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
@@ -220,15 +221,14 @@ class BackupRecordReader {
     const std::uint64_t max_bytes = header->root.count / 2;
     const std::string prefix = row_key_prefix(collections::kPageRowPrefix, header->id);
     std::string value;
-    backup::append_varint(header->root.count, value);
+    append_varint(value, header->root.count);
     const Lookup lookup = snapshot_->scan(
         prefix, prefix + '\xff', [&](std::string_view row_key, std::string_view page) {
           const std::size_t zero_count = page.find_first_not_of('\0');
           if (zero_count == page.npos) return true;
-          backup::append_varint(
-              read_big_endian(row_key.substr(prefix.size())) * collections::String::kPageBytes +
-                  zero_count,
-              value);
+          append_varint(value, read_big_endian(row_key.substr(prefix.size())) *
+                                       collections::String::kPageBytes +
+                                   zero_count);
           backup::append_length_prefixed(page.substr(zero_count), value);
           return value.size() < max_bytes;
         });

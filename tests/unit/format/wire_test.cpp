@@ -77,10 +77,10 @@ TEST_CASE("a varint has a byte for each 7 bits", "[wire]") {
     std::string text;
     wire::Writer(text, 0).number(1, highest);
     CHECK(text.size() == 1 + static_cast<std::size_t>(bits) / 7 + 1);
-    CHECK(wire::varint_size_bytes(highest) == text.size() - 1);
+    CHECK(varint_size_bytes(highest) == text.size() - 1);
     CHECK(last<std::uint64_t>(text) == highest);
   }
-  CHECK(wire::varint_size_bytes(0) == 1);
+  CHECK(varint_size_bytes(0) == 1);
 }
 
 TEST_CASE("a Size counts what a Writer writes", "[wire]") {

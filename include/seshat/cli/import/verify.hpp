@@ -175,7 +175,7 @@ class KeyspaceComparison {
     backup::append_length_prefixed(key_digest.display_name, write_buffer);
     for (const std::uint64_t number :
          {std::uint64_t{current_side_}, key_digest.expires_at_ms, key_digest.digest})
-      backup::append_varint(number, write_buffer);
+      append_varint(write_buffer, number);
     if (write_buffer.size() >= 64 << 10 && temp_file_write_result_)
       temp_file_write_result_ = temp_file.append(std::exchange(write_buffer, {}));
   }

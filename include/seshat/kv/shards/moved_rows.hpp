@@ -22,6 +22,7 @@
 #include <string>
 #include <vector>
 
+#include "seshat/base/bytes.hpp"
 #include "seshat/kv/function_store.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/outbox.hpp"
@@ -44,9 +45,9 @@ struct MovedRow {
   }
   // Appends the encoded row to `out`.
   void append_to(std::string& out) const {
-    collections::append_varint(out, database);
-    collections::append_varint(out, key.size());
-    collections::append_varint(out += key, value ? value->size() + 1 : 0);
+    append_varint(out, database);
+    append_varint(out, key.size());
+    append_varint(out += key, value ? value->size() + 1 : 0);
     if (value) out += *value;
   }
   // Decodes the next row from `in`. Returns false if the bytes are damaged.
