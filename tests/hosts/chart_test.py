@@ -3,6 +3,7 @@
 import contextlib
 import re
 import shutil
+import socket
 import subprocess
 
 import pytest
@@ -106,8 +107,12 @@ def test_the_image_serves_other_hosts_only_with_a_password(image, network, passw
     assert eventually(lambda: "ready for clients" in node.log.read_text())
     host.run(*image.command(image.config["Healthcheck"]["Test"][1:], variables, mounts)).check_returncode()
     assert ("without a password" in node.log.read_text()) == (not password)
-    with contextlib.nullcontext() if password else pytest.raises(redis.ResponseError, match="requirepass"):
+    if password:
         assert redis.Redis(host.ip, password=password).set("key", 1)
+    else:
+        # As in Redis, the refusal arrives before any request. The pool of redis-py may then drop the connection unread.
+        with socket.create_connection((host.ip, 6379), timeout=10) as client:
+            assert re.fullmatch(rb"-DENIED .*requirepass.*\r\n", client.makefile("rb").read())
 
 
 @pytest.mark.long
