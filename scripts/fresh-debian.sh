@@ -64,10 +64,14 @@ bootstrap() {
 
 mount_system_folders() {
   cp -L /etc/resolv.conf /etc/hosts "$dir/etc/" 2>/dev/null || true
-  # Tests that mount disks or make network namespaces need loop devices, and / must be a mount point.
-  cp -a /dev/loop* "$dir/dev/" 2>/dev/null || true
+  # Tests that mount disks or make network namespaces need these devices, and / must be a mount point.
+  cp -a /dev/loop* /dev/net "$dir/dev/" 2>/dev/null || true
   mount --bind --make-private "$dir" "$dir"
   mount -t proc proc "$dir/proc"
+  # Tests with a memory limit need control groups, of version 1 or 2.
+  local groups=/sys/fs/cgroup/memory
+  [ -d $groups ] || groups=/sys/fs/cgroup
+  if [ -e $groups/cgroup.procs ]; then mkdir -p "$dir$groups" && mount --bind --make-private $groups "$dir$groups"; fi
   install -d -m 1777 "$dir/dev/shm"  # for PostgreSQL
   # Terminals, as every machine has them: tests talk to redis-cli as a person would.
   mount -t devpts -o newinstance,ptmxmode=0666,mode=620 devpts "$dir/dev/pts"

@@ -1,16 +1,15 @@
 """SQL in a container with a memory limit."""
 
-import os
 import signal
 
 import psycopg2
 import pytest
-from limits import memory_limit
+from limits import can_limit_memory, memory_limit
 
 
 def test_a_greedy_query_fails_alone(start_cluster, cleanup):
-    if os.geteuid() != 0:
-        pytest.skip("it needs root")
+    if not can_limit_memory():
+        pytest.skip("it needs root, and the right to create control groups")
     limited = cleanup.enter_context(memory_limit(1024))
     cluster = start_cluster(1, {"storage.memory_mb": 512}, starts=False)
     cluster.nodes[0].command[:0] = limited

@@ -14,6 +14,10 @@ def can_mount():
     return os.geteuid() == 0 and os.path.exists("/dev/loop-control")
 
 
+def can_limit_memory():
+    return os.access(CONTROL_GROUPS / "cgroup.procs", os.W_OK)
+
+
 @contextlib.contextmanager
 def small_disk(folder, size_mb):
     """Creates the folder, with a new ext4 file system."""
