@@ -45,7 +45,7 @@ def test_a_commit_of_a_background_worker_is_not_visible_without_a_majority(start
     cluster = start_cluster(3, {**WITH_ADMIN, **CRON, **CALM})
     primary, replicas = cluster.await_healthy(), cluster.replicas()
     primary.sql("ALTER DATABASE app SET search_path = public, pg_catalog", **ADMIN)  # as its owner could, to trap pg_cron's launcher
-    same(primary.superuser("SHOW search_path", "app"), [("pg_catalog, pg_temp",)])
+    same(primary.superuser("RESET search_path; SHOW search_path", "app"), [("pg_catalog, pg_temp",)])
     sleeps, waits = (f"FROM pg_stat_activity WHERE wait_event = '{event}' AND query ~ '^INSERT INTO runs'" for event in ("advisory", "SyncRep"))
     client = primary.connect(**APP).cursor()
     client.execute("""CREATE EXTENSION pg_cron; CREATE TABLE runs (at timestamptz); SELECT pg_advisory_lock(1),
