@@ -12,6 +12,8 @@ import urllib.request
 
 import redis
 from nodes import SESHAT
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 from waiting import eventually
 
 from .hosts import Host
@@ -43,7 +45,8 @@ class Node:
         shutil.rmtree(self.data)
 
     def client(self, timeout_s=30):
-        return redis.Redis(self.host.ip, username="default", password=PASSWORD, socket_timeout=timeout_s)
+        no_retry = Retry(NoBackoff(), 0)  # by default, redis-py 6 would hide a closed connection
+        return redis.Redis(self.host.ip, username="default", password=PASSWORD, socket_timeout=timeout_s, retry=no_retry)
 
     def seshat(self, *words):
         return self.host.run("env", f"SESHAT_CLIENT_REQUIREPASS={PASSWORD}", SESHAT, *words)
