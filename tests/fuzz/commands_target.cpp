@@ -142,8 +142,9 @@ class Node final : public tests::FakeStore {
     clock_ms_ += kv::Limits{}.retry_timeout_ms / 3;
     post(std::move(work));
   }
-  [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot> slot, Refusal,
+  [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot> slot, Refusal refusal,
                                                  bool) const override {
+    if (refusal == Refusal::kOutcomeUnknown) return "ERR outcome unknown";
     return "REFUSED " + std::to_string(slot.value_or(0));
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override {
@@ -388,6 +389,10 @@ class Model {
       if (name == "exec") queued_.reset();
       // A script that fails keeps its earlier writes.
       if (name.starts_with("eval") || name == "fcall") knows_all_ = false;
+      // At cluster version 1.0, a flush may succeed in only some shards. Its error must say so.
+      if (name.starts_with("flush") && options_.cluster_version == ClusterVersion::k1_0 &&
+          reply.text.starts_with("ERR outcome unknown"))
+        knows_all_ = false;
       return;
     }
     if (name == "exec" && queued_) {
