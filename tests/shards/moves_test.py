@@ -243,7 +243,7 @@ def test_a_backup_fails_if_a_node_with_its_shards_hangs(start_cluster):
     node = ready(cluster)
     client = Client(node)
     client("SESHAT.BACKUP", "BEGIN")
-    cluster.nodes[3].process.send_signal(signal.SIGSTOP)
+    cluster.nodes[3].pause()
     while (reply := client.call("SESHAT.BACKUP", "READ"))[0] == "$":
         assert reply[1], "the backup has ended without the shard of node 3"
     assert reply[0] == "-" and b"node 3, which has some shards of the backup, does not answer" in reply[1], reply
@@ -301,7 +301,7 @@ def test_a_prepared_command_does_what_it_has_replied(start_cluster):
         for command in (["MULTI"], ["EVALSHA", hashlib.sha1(script.encode()).hexdigest(), 1, "alice"], ["INCR", "x"]):
             client(*command)
         assert eventually(lambda: has_metric(node, "prepared_transactions 0"))
-        home.process.send_signal(signal.SIGSTOP)
+        home.pause()
         client.send("EXEC")
         assert eventually(lambda: has_metric(node, "prepared_transactions 1"))
         other.read_all(change)

@@ -71,6 +71,11 @@ class Process:
         self.process.send_signal(how)
         return self.process.wait(120)
 
+    def pause(self):
+        """Returns when all threads have stopped. On a busy machine, they may run for a while after the signal."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitpid(self.process.pid, os.WUNTRACED)
+
     def kill(self):
         if self.runs():
             self.stop()
