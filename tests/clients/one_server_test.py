@@ -1,7 +1,6 @@
 """With --applications, every node answers as the one server that it claims to be (docs/one-server.md)."""
 
 import contextlib
-import os
 import signal
 
 import pytest
@@ -42,8 +41,7 @@ def test_a_setting_shows_the_real_role(start_cluster):
 
 @contextlib.contextmanager
 def frozen(node):
-    node.process.send_signal(signal.SIGSTOP)
-    os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)  # its threads run until one of them has taken the signal
+    node.pause()
     try:
         yield
     finally:

@@ -1,7 +1,6 @@
 """The clusters and clients of this folder."""
 
 import contextlib
-import os
 import select
 import signal
 
@@ -75,8 +74,7 @@ def last_index(node, group=1):
 
 def suspend(*nodes):
     for node in nodes:
-        node.process.send_signal(signal.SIGSTOP)
-        os.waitpid(node.process.pid, os.WUNTRACED)
+        node.pause()
 
 
 def resume(*nodes):
