@@ -53,10 +53,10 @@ soak: $(DAEMON) $(CLUSTER_BIN)
 	@SOAK_CSV=$${SOAK_CSV:-build/soak.csv} $(TEST_ENV) $(CLUSTER_BIN) '[.soak]'
 	@$(MAKE) aging-test LONG=1
 
-# The last release: the commit before the minor version rose. It is built from this repository's history, once; or
-# SESHAT_LAST_RELEASE=FILE is its program.
+# The last release: the commit before the major or minor number rose. It is built from this repository's history, once;
+# or SESHAT_LAST_RELEASE=FILE is its program.
 LAST_RELEASE        := $(if $(filter upgrade-test,$(MAKECMDGOALS)),$(shell \
-                         git log -1 --format=%p -G'define SESHAT_VERSION_MINOR' -- include/seshat/version.hpp))
+                         git log -1 --format=%p -G'define SESHAT_VERSION_M[AI]' -- include/seshat/version.hpp))
 SESHAT_LAST_RELEASE ?= $(CURDIR)/build/releases/$(LAST_RELEASE)/seshat
 
 $(CURDIR)/build/releases/%/seshat:

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/version.hpp - the version of Seshat.
 //
-//   seshat::kVersion                       such as "1.2.0"
-//   #if SESHAT_VERSION_MAJOR >= 1          for the preprocessor
+//   seshat::kVersion                       such as "2.0.0"
+//   #if SESHAT_VERSION_MAJOR >= 2          for the preprocessor
 //
-// Versions follow semantic versioning (semver.org). The versions of all formats follow from the
-// minor number, so raising it here opens the next release (format/releases.hpp).
+// Versions follow semantic versioning (semver.org). The versions of all formats follow from these
+// numbers, so raising the minor number opens the next release (format/cluster_version.hpp).
 //
 // Threads: any. Copy: this file alone; it needs only the standard library.
 #ifndef SESHAT_VERSION_HPP
@@ -13,8 +13,8 @@
 
 #include <string_view>
 
-#define SESHAT_VERSION_MAJOR 1
-#define SESHAT_VERSION_MINOR 2
+#define SESHAT_VERSION_MAJOR 2
+#define SESHAT_VERSION_MINOR 0
 #define SESHAT_VERSION_PATCH 0
 
 // Two macros are needed, so that the version numbers are expanded before they are stringified.

@@ -10,7 +10,7 @@
 
 #include "bulk.hpp"
 #include "chaos.hpp"
-#include "seshat/version.hpp"
+#include "seshat/format/cluster_version.hpp"
 
 namespace seshat::tests::upgrade_test {
 namespace {
@@ -136,12 +136,12 @@ TEST_CASE("a node can return to the last release until the cluster's version has
   downgrade();
   REQUIRE(cluster.caught_up(60s));
   upgrade(cluster, 2);
-  CHECK(version() == "1." + std::to_string(SESHAT_VERSION_MINOR - 1));
+  CHECK(version() == cluster_version_to_string(ClusterVersion::kPrevious));
   CHECK_THAT(cluster.log(1), ContainsSubstring("holds the cluster's version back"));
   cluster.set_settings(1, {{"cluster.auto_upgrade", "true"}});
   upgrade(cluster, 1);
-  REQUIRE(
-      eventually(20s, [&] { return version() == "1." + std::to_string(SESHAT_VERSION_MINOR); }));
+  REQUIRE(eventually(
+      20s, [&] { return version() == cluster_version_to_string(ClusterVersion::kNewest); }));
   CHECK(eventually(20s, [&] { return cluster.log(2).find("has risen") != std::string::npos; }));
   downgrade();
   CHECK(cluster.process(2).wait(20s) == ExitStatus{1, 0});

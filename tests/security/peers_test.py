@@ -120,7 +120,7 @@ class Tapped:
             self.check()
 
     def await_risen_version(self):
-        assert eventually(lambda: all(re.search(rb"cluster_version:1\.[2-9]", info(node, "raft")) for node in self.nodes))
+        assert eventually(lambda: all(re.search(rb"cluster_version:(1\.2|2\.)", info(node, "raft")) for node in self.nodes))
 
     def check_refused(self, reason, *flags, program=SESHAT):
         self.restart(self.nodes[2], *flags, program=program)

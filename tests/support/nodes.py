@@ -28,7 +28,7 @@ def ask(port, *command):
 
 
 def newest_cluster_version():
-    """That of the program, such as "1.2"."""
+    """That of the program, such as "2.0"."""
     return subprocess.check_output([SESHAT, "--version"], text=True).split()[1].rpartition(".")[0]
 
 

@@ -193,14 +193,14 @@ struct PortProbeResult {
   const std::string program_version(kVersion);
   const std::string data_version_text(data_version);
   if (is_older_version(program_version, data_version)) {
-    if (can_read_data_written_by(program_version, data_version)) return {};
+    if (have_same_formats(program_version, data_version)) return {};
     return {{Severity::kProblem,
              "the data was written by seshat " + data_version_text + ", and this program is " +
                  program_version + ", which may be too old to read it",
              "use seshat " + data_version_text + " or a newer version"}};
   }
   if (!is_older_version(data_version, program_version)) return {};  // the same version
-  if (can_read_data_written_by(data_version, program_version)) {
+  if (have_same_formats(data_version, program_version)) {
     return {{Severity::kNote, "the data was written by seshat " + data_version_text +
                                   ", and this program is " + program_version +
                                   ". You can go back: both use the same formats"}};

@@ -25,15 +25,18 @@
 
 namespace seshat {
 
-// The minor version number of a release. A record that has no cluster version is from 1.0. A
-// version gets its name here when the first rule depends on it.
+// Counts the major and minor releases since 1.0. A record that has no cluster version is from 1.0.
+// A version gets its name here when the first rule depends on it.
 enum class ClusterVersion : std::uint8_t {
   k1_0 = 0,  // NOLINT(readability-identifier-naming)
   // The changes that depend on a version are marked with a star in docs/changelog.md.
   k1_1 = 1,  // NOLINT(readability-identifier-naming)
   k1_2 = 2,  // NOLINT(readability-identifier-naming)
-  kNewest = SESHAT_VERSION_MINOR,
+  k2_0 = 3,  // NOLINT(readability-identifier-naming)
+  kNewest = k2_0 + SESHAT_VERSION_MINOR,
+  kPrevious = kNewest - 1,  // the release from which this one upgrades
 };
+static_assert(SESHAT_VERSION_MAJOR == 2, "give the first version of this major release a name");
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
 // have the feature. The bits match what release 1.0 sends: 4 without Lua, and 5 with Lua.
@@ -51,9 +54,11 @@ inline constexpr Capabilities kThisBuildCapabilities = kCanRunCommands;
   return capabilities != 0 && (capabilities & kCanRunScripts) == 0;
 }
 
-// Formats `version` for display, such as "1.1".
+// Formats `version` for display, such as "1.2".
 [[nodiscard]] inline std::string cluster_version_to_string(ClusterVersion version) {
-  return "1." + std::to_string(static_cast<int>(version));
+  const int number = static_cast<int>(version);
+  if (version < ClusterVersion::k2_0) return "1." + std::to_string(number);
+  return "2." + std::to_string(number - static_cast<int>(ClusterVersion::k2_0));
 }
 
 }  // namespace seshat

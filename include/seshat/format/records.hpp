@@ -55,7 +55,7 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
 // versions 1 to 6, depending on the kind of record.
 inline constexpr std::uint32_t kNewestRecordVersion =
     record_format_version(ClusterVersion::kNewest);
-// The versions of the peer protocol that this program speaks. Each minor release adds one.
+// The versions of the peer protocol that this program speaks. Each major or minor release adds one.
 inline constexpr std::uint32_t kMinPeerProtocolVersion = 6;
 inline constexpr std::uint32_t kMaxPeerProtocolVersion =
     kMinPeerProtocolVersion + static_cast<std::uint32_t>(ClusterVersion::kNewest);

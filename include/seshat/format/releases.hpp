@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/releases.hpp - compares releases, and tells which data a release can read.
+// seshat/format/releases.hpp - compares the numbers of releases.
 //
-//   can_read_data_written_by("1.0.0", "1.1.0")   false: 1.1.0 writes newer records and operations
+//   have_same_formats("1.2.0", "2.0.0")   false: 2.0.0 writes newer records and operations
 //
-// Each minor release raises all format versions (format/records.hpp). A patch release changes none.
+// Each major or minor release raises all format versions (format/records.hpp). A patch release
+// changes none.
 //
 // Threads: any; these are constants and pure functions.
 #ifndef SESHAT_FORMAT_RELEASES_HPP
@@ -32,12 +33,11 @@ inline constexpr std::string_view kFirstRelease = "1.0.0";
   return parts;
 }
 
-// Returns whether `reader_version` can read a data directory that `writer_version` has written.
-[[nodiscard]] inline bool can_read_data_written_by(std::string_view reader_version,
-                                                   std::string_view writer_version) {
-  const auto reader = parse_version(reader_version);
-  const auto writer = parse_version(writer_version);
-  return reader[0] == writer[0] && reader[1] >= writer[1];
+// Returns whether two releases differ at most in their patch number.
+[[nodiscard]] inline bool have_same_formats(std::string_view a, std::string_view b) {
+  const auto a_numbers = parse_version(a);
+  const auto b_numbers = parse_version(b);
+  return a_numbers[0] == b_numbers[0] && a_numbers[1] == b_numbers[1];
 }
 
 // Returns whether version `a` is older than `b`: "1.9.0" is older than "1.10.0". An empty version

@@ -64,11 +64,16 @@ TEST_CASE("versions are compared by their numbers", "[format]") {
   CHECK_FALSE(is_older_version("1.0.0", "1.0.0"));
 }
 
-TEST_CASE("an older release reads newer data only if no format has changed", "[format]") {
-  CHECK(can_read_data_written_by("1.1.0", "1.0.0"));
-  CHECK_FALSE(can_read_data_written_by("1.0.0", "1.1.0"));
-  CHECK(can_read_data_written_by("1.0.0", "1.0.99"));
-  CHECK_FALSE(can_read_data_written_by("1.0.0", "99.0.0"));
+TEST_CASE("only a patch release keeps all formats", "[format]") {
+  CHECK(have_same_formats("1.2.0", "1.2.99"));
+  CHECK_FALSE(have_same_formats("1.1.0", "1.2.0"));
+  CHECK_FALSE(have_same_formats("1.0.0", "2.0.0"));
+}
+
+TEST_CASE("the newest cluster version has the name of this release", "[format]") {
+  CHECK(cluster_version_to_string(ClusterVersion::k1_2) == "1.2");
+  CHECK(cluster_version_to_string(ClusterVersion::k2_0) == "2.0");
+  CHECK(have_same_formats(cluster_version_to_string(ClusterVersion::kNewest), kVersion));
 }
 
 TEST_CASE("the formats of past releases keep their numbers", "[format]") {
