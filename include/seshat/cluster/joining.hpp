@@ -23,6 +23,7 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/auto_join.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/releases.hpp"
 #include "seshat/format/shard_map.hpp"
 
 namespace seshat {
@@ -108,6 +109,13 @@ class ClusterJoiner {
       return try_next_address();
     switch (reply->status) {
       case CallStatus::kAccepted:
+        if (reply->membership && reply->membership->cluster_version() < ClusterVersion::kPrevious) {
+          fatal_error_ = "the cluster has the version " +
+                         cluster_version_to_string(reply->membership->cluster_version()) +
+                         ". Remove this node again (seshat leave " +
+                         std::to_string(own_hello_.node_id.value) + "). " + upgrade_advice();
+          return;
+        }
         if (reply->membership) membership_ = *reply->membership;
         shard_map_ = reply->shard_map.value_or(initial_shard_map(1));
         if (!membership_)

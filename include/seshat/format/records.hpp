@@ -56,11 +56,14 @@ inline constexpr std::uint32_t kScriptOperationVersion = 5;
 inline constexpr std::uint32_t kNewestRecordVersion =
     record_format_version(ClusterVersion::kNewest);
 // The versions of the peer protocol that this program speaks. Each major or minor release adds one.
-inline constexpr std::uint32_t kMinPeerProtocolVersion = 6;
+[[nodiscard]] constexpr std::uint32_t peer_protocol_version(ClusterVersion version) {
+  constexpr std::uint32_t kFirstReleaseProtocolVersion = 6;
+  return kFirstReleaseProtocolVersion + static_cast<std::uint32_t>(version);
+}
+inline constexpr std::uint32_t kMinPeerProtocolVersion =
+    peer_protocol_version(ClusterVersion::kPrevious);
 inline constexpr std::uint32_t kMaxPeerProtocolVersion =
-    kMinPeerProtocolVersion + static_cast<std::uint32_t>(ClusterVersion::kNewest);
-// The first version of the peer protocol with a higher message size limit (PeerQueueLimits).
-inline constexpr std::uint32_t kLargeMessageProtocolVersion = 7;
+    peer_protocol_version(ClusterVersion::kNewest);
 
 // The two groups that every cluster has. Group 0 stores the members and the shard map, and group 1
 // stores the ACL users. The ShardMap says which other groups exist, and which groups have the keys.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/releases.hpp - compares the numbers of releases.
+// seshat/format/releases.hpp - compares the numbers of releases, and explains how to upgrade.
 //
 //   have_same_formats("1.2.0", "2.0.0")   false: 2.0.0 writes newer records and operations
 //
@@ -13,13 +13,13 @@
 #include <array>
 #include <charconv>
 #include <cstdint>
+#include <string>
 #include <string_view>
 
+#include "seshat/format/cluster_version.hpp"
 #include "seshat/version.hpp"
 
 namespace seshat {
-
-inline constexpr std::string_view kFirstRelease = "1.0.0";
 
 // Returns the major, minor and patch number of `version`. A missing number is 0.
 [[nodiscard]] inline std::array<std::uint32_t, 3> parse_version(std::string_view version) {
@@ -46,9 +46,24 @@ inline constexpr std::string_view kFirstRelease = "1.0.0";
   return parse_version(a) < parse_version(b);
 }
 
-inline constexpr std::string_view kDataTooOldError =
-    "the data is from a release before 1.0: upgrade all nodes to seshat 1.0 first, and then to "
-    "this release";
+// Returns the only release from which this one upgrades, such as "1.2".
+[[nodiscard]] inline std::string previous_release() {
+  return cluster_version_to_string(ClusterVersion::kPrevious);
+}
+
+// Returns the step for data or a cluster from before the previous release.
+[[nodiscard]] inline std::string upgrade_advice() {
+  return "This release upgrades only from " + previous_release() + ": first run all nodes with seshat " +
+         previous_release() + " and without cluster.auto_upgrade = false, until `seshat status` shows " +
+         "the cluster version " + previous_release() + " (docs/compatibility.md)";
+}
+
+// Returns the reason and the step for an entry or a transaction with a `version` that is too old.
+[[nodiscard]] inline std::string old_rules_problem(ClusterVersion version) {
+  return "it needs the rules of the cluster version " + cluster_version_to_string(version) +
+         ", which this release lacks: start this node with seshat " + previous_release() +
+         ", wait until it is ready, stop it with SIGTERM, and then upgrade it";
+}
 
 }  // namespace seshat
 

@@ -130,8 +130,8 @@ struct SnapshotReply {
   // For kInstalled: the log index up to which the receiver has all data.
   Index index = {};
   std::uint64_t received_chunk_number = 0;  // number of the last chunk that was received
-  // Whether the receiver accepts rows that span chunks. This flag is set in the reply to an offer,
-  // since release 1.1.
+  // Whether the receiver accepts rows that span chunks. It is set in each reply to an offer. Only
+  // release 1.2 reads it.
   bool accepts_partial_chunks = false;
 
   friend bool operator==(const SnapshotReply&, const SnapshotReply&) = default;

@@ -154,8 +154,7 @@ struct PeerQueueLimits {
   // requests and values, because existing entries and rows may have been written under higher
   // limits.
   std::size_t max_message_size_bytes = 2040u << 20;
-  // The size of the largest message that the configured limits allow. A peer on release 1.0 accepts
-  // nothing larger.
+  // The size of the largest message that the configured limits allow.
   std::size_t max_configured_message_bytes = 32u << 20;
   // The preferred size of a frame. The send window can lower it. Each kind of message may fill a
   // quarter of a frame, and a larger value is sent in pieces.
@@ -327,7 +326,7 @@ class PeerLink {
 
   // ---- flow control, and duplicates for the heartbeat connection
   // Enables flow control, and the duplication of urgent messages on the heartbeat connection. Call
-  // it after on_connected(). Do not call it for a peer of release 1.0, which supports neither.
+  // it after on_connected().
   void enable_send_window() { send_window_.emplace(limits_.min_send_window_bytes); }
   // Records that the peer has acknowledged `total_bytes` (Frame::acked_bytes). That frees room
   // in the send window, so take_next_frame() may return another frame.
@@ -364,9 +363,8 @@ class PeerLink {
   void clear_dial_delay() { next_dial_at_ms_ = 0; }
   // Records the time of a connection attempt.
   void on_dial_started(std::uint64_t now_ms) { last_dial_at_ms_ = now_ms; }
-  // Marks the stream as established. `protocol_version` is the highest version that the peer
-  // supports.
-  void on_connected(std::uint64_t now_ms, std::uint32_t protocol_version = kMaxPeerProtocolVersion);
+  // Marks the stream as established.
+  void on_connected(std::uint64_t now_ms);
   // Marks the stream as down, drops all queued messages, and schedules the next dial.
   void on_disconnected(std::uint64_t now_ms);
   // Delays the next dial by kMaxDialDelayMs. Call it after a refusal or a deliberate disconnect.
@@ -432,11 +430,6 @@ class PeerLink {
     return std::min(limits_.target_frame_size_bytes,
                     send_window_ ? send_window_->size_bytes() : SIZE_MAX) /
            4;
-  }
-  [[nodiscard]] bool is_too_large_for_peer(std::size_t size_bytes) const {
-    return size_bytes > (peer_protocol_version_ >= kLargeMessageProtocolVersion
-                             ? limits_.max_message_size_bytes
-                             : limits_.max_configured_message_bytes);
   }
   // Returns whether the AppendEntries has a payload so large that it must be sent in pieces.
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
@@ -545,7 +538,6 @@ class PeerLink {
   }
 
   PeerQueueLimits limits_;
-  std::uint32_t peer_protocol_version_ = kMaxPeerProtocolVersion;
   std::deque<PeerMessage> urgent_messages_;      // Raft messages without entries
   peer_detail::AppendEntriesQueue entry_queue_;  // Raft messages with entries
   // The send queues for non-Raft messages, such as forwarded requests and Pub/Sub messages.
@@ -602,7 +594,7 @@ inline PeerLink::PushResult PeerLink::push(PeerMessage message) {
   const std::size_t size_bytes = peer_detail::message_size_bytes(message.message);
   const auto* append = std::get_if<raft::AppendEntries>(&message.message.body);
   const bool is_urgent = append == nullptr || append->entries.empty();
-  const bool is_too_large = is_too_large_for_peer(size_bytes);
+  const bool is_too_large = size_bytes > limits_.max_message_size_bytes;
   const bool is_queue_full = is_urgent
                                  ? urgent_messages_.size() >= limits_.max_raft_messages
                                  : entry_queue_.size() >= limits_.max_raft_messages ||
@@ -645,7 +637,7 @@ inline PeerLink::PushResult PeerLink::push(NonRaftQueue& queue, std::size_t max_
   const auto* reply = std::get_if<ForwardedReply>(&message);
   const std::size_t size_bytes =
       payload_of(message).size() + 64 * (1 + (reply != nullptr ? reply->spans.size() : 0));
-  if (is_too_large_for_peer(size_bytes)) return PushResult::kTooLarge;
+  if (size_bytes > limits_.max_message_size_bytes) return PushResult::kTooLarge;
   if (!stats_.is_up || queue.size_bytes >= max_size_bytes) return PushResult::kDropped;
   queue.messages.emplace_back(std::move(message), size_bytes);
   queue.size_bytes += size_bytes;
@@ -792,8 +784,7 @@ inline std::optional<Frame> PeerLink::take_urgent_duplicates(std::uint64_t now_m
 
 // ---- The schedule -------------------------------------------------------------------------------
 
-inline void PeerLink::on_connected(std::uint64_t now_ms, std::uint32_t protocol_version) {
-  peer_protocol_version_ = protocol_version;
+inline void PeerLink::on_connected(std::uint64_t now_ms) {
   stats_.is_up = true;
   connected_at_ms_ = now_ms;
   is_outage_logged_ = false;

@@ -225,8 +225,8 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
     transfer_->on_stream_lost(*this, reason_to_report);
   }
   // Returns how many chunks the rows of one disk read normally fill.
-  [[nodiscard]] std::size_t chunks_per_row_batch() const {
-    return can_send_partial_chunks_ ? kSnapshotChunkSizeBytes / kPartialChunkSizeBytes : 1;
+  [[nodiscard]] static std::size_t chunks_per_row_batch() {
+    return kSnapshotChunkSizeBytes / kPartialChunkSizeBytes;
   }
   [[nodiscard]] std::size_t inflight_chunk_count() const {
     return unsent_chunks_.size() + sent_chunk_count_ - acknowledged_chunk_count_;
@@ -237,8 +237,6 @@ class OutgoingSnapshotStream final : public ClientStreamReactor, public Outgoing
   grpc::ByteBuffer read_buffer_;
   grpc::ByteBuffer write_buffer_;
 
-  // Whether the receiver accepts rows that are split over several chunks. Release 1.0 does not.
-  std::atomic<bool> can_send_partial_chunks_ = false;
   mutable std::mutex mutex_;  // guards everything below
   bool is_offer_accepted_ = false;
   bool is_writing_ = true;  // true at first, because start() writes the offer
@@ -438,8 +436,7 @@ inline void OutgoingSnapshotStream::enqueue_rows(SnapshotRows row_batch) {
   std::vector<SnapshotChunk> chunks;
   std::string_view remaining_data = row_batch.rows;
   do {
-    const std::string_view chunk_data = remaining_data.substr(
-        0, can_send_partial_chunks_ ? kPartialChunkSizeBytes : remaining_data.size());
+    const std::string_view chunk_data = remaining_data.substr(0, kPartialChunkSizeBytes);
     remaining_data.remove_prefix(chunk_data.size());
     chunks.push_back({0, std::string(chunk_data), fnv1a(chunk_data),
                       row_batch.is_last_chunk && remaining_data.empty(), !remaining_data.empty()});
@@ -492,7 +489,6 @@ inline bool OutgoingSnapshotStream::handle_acknowledgement(const SnapshotReply& 
     if (reply.received_chunk_number > sent_chunk_count_) return false;
     is_first_reply = !std::exchange(is_offer_accepted_, true);
     if (is_first_reply) last_queued_key_ = reply.after_key;
-    if (is_first_reply) can_send_partial_chunks_ = reply.accepts_partial_chunks;
     // Once the last chunk is acknowledged, count every reply as progress. Otherwise the transfer
     // could time out while the receiver installs the snapshot.
     has_progressed = reply.received_chunk_number > acknowledged_chunk_count_ ||

@@ -323,7 +323,7 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
     state_ = refusal_reason.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
     if (state_ == State::kUp) {
-      peer_.link.on_connected(core_->now_ms(), reply.receiver_hello.max_protocol_version);
+      peer_.link.on_connected(core_->now_ms());
       stream_token_ = stream_token;
       if (stream_token != 0) peer_.link.enable_send_window();
     }

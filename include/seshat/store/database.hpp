@@ -5,8 +5,8 @@
 //   lock the directory ──> read the SyncedSequenceFile ──> check the WAL ──> open RocksDB
 //     ──> drop orphaned data column families ──> load the identity ──> clean up leftover files
 //
-// The WAL (write-ahead log) is checked read-only. If that check finds lost data, open() returns an
-// Error and leaves the database's files unchanged.
+// The WAL (write-ahead log) is checked read-only. If that check finds lost data, or if the data is
+// too old (store/old_data.hpp), open() returns an Error and leaves the database's files unchanged.
 //
 // Threads: one owner calls open() and the destructor. In between, any thread may use RocksDB. Only
 //          one thread at a time may use create_column_families() or synced_sequence_file().
@@ -52,6 +52,7 @@
 #include "seshat/store/file_cache.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/leftovers.hpp"
+#include "seshat/store/old_data.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/storage.hpp"
 #include "seshat/store/wal.hpp"
@@ -61,7 +62,7 @@ namespace seshat {
 // Opens and owns a node's RocksDB instance and its column families.
 class StoreDatabase {
  public:
-  static constexpr const char* kNodeIdentityKey = "identity";
+  static constexpr const char* kNodeIdentityKey = store_detail::kNodeIdentityKey;
   // The column families that belong to no single group.
   static constexpr std::array<store_detail::ColumnFamilyIndex, 3> kSharedColumnFamilies{
       store_detail::kDefaultColumnFamily, store_detail::kSystemRaftState,
@@ -329,8 +330,8 @@ class StoreDatabase {
   // Returns the column families to open, each with its options.
   [[nodiscard]] Result<std::vector<rocksdb::ColumnFamilyDescriptor>>
   list_column_family_descriptors();
-  // Checks that no synced data is missing, without changing anything.
-  [[nodiscard]] Result<void> verify_no_synced_data_lost() {
+  // Checks that no synced data is missing, and that the data is not too old. Changes nothing.
+  [[nodiscard]] Result<void> check_existing_data() {
     if (synced_sequence_file_->synced_sequence() == 0)
       return {};  // nothing was ever synced: a new or incomplete directory
     if (!data_dir_->has_database())
@@ -344,7 +345,12 @@ class StoreDatabase {
       return synced_data_lost_error(wal_check->last_intact_sequence,
                                     wal_check->last_intact_wal_path);
     wal_gap_detector_.set_flushed_sequence(wal_check->flushed_sequence);
-    return {};
+    // Only the first start after an upgrade needs to read the WAL once more.
+    const auto identity = codec::decode_node_identity(wal_check->flushed_identity);
+    if (identity && have_same_formats(identity->last_writer_version, kVersion)) return {};
+    const Result<void> checked =
+        store_detail::OldDataCheck::run(db_options_, data_dir_->rocksdb_path(), *descriptors);
+    return checked ? checked : unusable_data_dir_error(checked.error().text);
   }
   [[nodiscard]] Result<void> open_rocksdb();
   // Assigns the opened column families to their Raft groups and to `shared_column_families_`, and
@@ -467,7 +473,7 @@ inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_background_er
       std::make_shared<BackgroundEventListener>(std::move(on_background_error), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
   if (options_.is_read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
-  if (Result<void> checked = verify_no_synced_data_lost(); !checked) return checked;
+  if (Result<void> checked = check_existing_data(); !checked) return checked;
   const std::vector<std::string> empty_wal_paths =
       find_empty_wals(*options_.env, data_dir_->rocksdb_path());
   if (Result<void> opened = open_rocksdb(); !opened) return opened;
@@ -719,8 +725,6 @@ inline Result<void> StoreDatabase::load_or_create_identity() {
              : ": give each node its own data directory, or start this one as node " +
                    stored_node_id)};
   }
-  if (is_older_version(stored_identity->last_writer_version, kFirstRelease))
-    return unusable_data_dir_error(std::string(kDataTooOldError));
   identity_ = std::move(*stored_identity);
   if (options_.is_read_only || !is_older_version(identity_.last_writer_version, kVersion))
     return {};

@@ -110,6 +110,9 @@ inline constexpr std::array<const char*, 7> kColumnFamilyNames{
     "default",         "system_raft_log", "system_raft_state", "system_data", "data_raft_log",
     "data_raft_state", "data_kv"};
 
+// The row of the NodeIdentity, in the default column family.
+inline constexpr const char* kNodeIdentityKey = "identity";
+
 // Returns whether the column families of `group` exist in every data directory.
 [[nodiscard]] inline bool uses_builtin_column_families(GroupId group) {
   return group <= kFirstDataGroup;

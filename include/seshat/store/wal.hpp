@@ -94,6 +94,7 @@ struct WalCheckResult {
   std::uint64_t flushed_sequence = 0;      // last sequence number that is contained in tables
   // The WAL file with the last good record; empty if there is none.
   std::string last_intact_wal_path;
+  std::string flushed_identity = {};  // the encoded NodeIdentity in the tables; empty if there is none
 };
 
 // =================================================================================================
@@ -143,6 +144,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   const std::uint64_t flushed_sequence = db->GetLatestSequenceNumber();
   const bool wal_follows_tables = gap_detector.first_sequence() <= flushed_sequence + 1;
   WalCheckResult result{flushed_sequence, flushed_sequence, gap_detector.last_intact_wal_path()};
+  db->Get({}, store_detail::kNodeIdentityKey, &result.flushed_identity).PermitUncheckedError();
   if (gap_detector.next_expected_sequence() != 0 && wal_follows_tables) {
     result.last_intact_sequence =
         std::max(flushed_sequence, gap_detector.next_expected_sequence() - 1);
