@@ -400,11 +400,17 @@ inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
 inline Group& Node::make_group(const GroupInfo& info) {
   if (info.kind == GroupKind::kSql) return *sql_group_;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
-  Shard& shard =
-      groups_.make_shard(info.id, {*storage_, clock_, cluster_member_.membership(), post_to_loop_,
-                                   [this](GroupId group, auto events) {
-                                     shard_change_notifier_.distribute_events(group, events);
-                                   }});
+  const auto on_key_events = [this](GroupId group, auto events) {
+    shard_change_notifier_.distribute_events(group, events);
+  };
+  const auto on_too_old_entry = [this](GroupId group, Index index) {
+    logger_.warn("needs a snapshot, because an entry is older than the cluster version " +
+                     previous_release() +
+                     ". If this repeats, start all members without cluster.auto_upgrade = false",
+                 {{"group", group}, {"index", index}});
+  };
+  Shard& shard = groups_.make_shard(info.id, {*storage_, clock_, cluster_member_.membership(),
+                                              post_to_loop_, on_key_events, on_too_old_entry});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }

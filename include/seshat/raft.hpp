@@ -246,7 +246,7 @@ struct AppendEntriesReply {
   Index conflict_index;
   Term conflict_term;        // on refusal: the term at rejected_index; 0: the log is too short
   FollowerTimes times = {};  // the follower's timings, if the request had `asks_for_times`
-  bool is_empty = false;     // on refusal: the follower has no data and needs a snapshot
+  bool is_empty = false;     // on refusal: the follower needs a snapshot instead of entries
 };
 
 // Leadership transfer (thesis 3.10): the receiver starts an election at once.
@@ -731,6 +731,13 @@ class Raft {
   // Returns whether this replica's data was deleted with begin_drop(). An empty replica accepts no
   // entries and does not vote until it gets a snapshot.
   [[nodiscard]] bool is_empty() const { return is_empty_; }
+  // Refuses the entry at `index`, which the state machine can't apply. Call it before step() gets
+  // that entry from the leader of `term`. Once the entry is committed, this node asks for a
+  // snapshot instead. Until then it ignores that leader, so that a majority of such nodes elects
+  // another one. The node keeps its log and its vote.
+  void refuse_entry(Term term, Index index) {
+    if (term > refused_entry_.term) refused_entry_ = {term, index};
+  }
   // Makes this node the only voter of a group whose majority is lost for good. Entries that this
   // node lacks are lost, even committed ones. The caller must ensure that the old replicas never
   // contact the group again.
@@ -1143,6 +1150,7 @@ class Raft {
   bool may_vote_ = true;
   Position known_commit_;    // see committed_elsewhere()
   NodeId conflicting_peer_;  // see halt()
+  Position refused_entry_;   // see refuse_entry()
   bool has_lost_quorum_ = false;
   std::optional<Snapshot> snapshot_being_installed_;
   bool is_empty_ = false;                  // this replica's data was deleted with begin_drop()
@@ -1765,8 +1773,11 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Tim
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntries& request) {
   if (is_leader()) return on_conflict(now_ms, message.from, "two leaders in one term (§5.2)");
+  const bool has_refused_entry = refused_entry_.index != Index{} && refused_entry_.term == current_term_;
+  if (has_refused_entry && request.commit_index < refused_entry_.index) return;
   if (!is_well_formed(request)) return;
   follow_leader(now_ms, message.from, request.round);
+  if (has_refused_entry) return reject_append_as_empty(request.prev_log_index);
   leader_compactable_index_ = std::max(leader_compactable_index_, request.compactable_index);
   leader_commit_index_ = std::max(leader_commit_index_, request.commit_index);
   if (request.catch_up_index != Index{}) begin_catch_up({current_term_, request.catch_up_index});
@@ -2299,6 +2310,7 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message,
   // (§5.3).
   const Snapshot& snapshot = request.snapshot;
   const Index index = snapshot.last_included_index;
+  if (!needs(snapshot)) refused_entry_ = {};
   if (snapshot_being_installed_ || index <= commit_index_ || !log_.knows(index)) return;
   if (log_.term_at(index) != snapshot.last_included_term) return;
   leader_match_index_ = std::max(leader_match_index_, index);
@@ -2340,6 +2352,7 @@ inline void Raft::installed(std::uint64_t) {
   configurations_.assign(1, {snapshot.configuration_index, std::move(snapshot.configuration)});
   update_peers();
   is_empty_ = std::exchange(is_deleting_replica_data_, false);
+  refused_entry_ = {};
   end_catch_up_if_done();
   if (leader_ != NodeId{} && !is_empty_) acknowledge_append();
 }

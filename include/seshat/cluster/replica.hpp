@@ -121,9 +121,18 @@ class Replica {
   void receive(const raft::Message& message) {
     if (dependencies_.listener != nullptr)
       dependencies_.listener->on_message_received(group_, message);
+    if (const auto* append = std::get_if<raft::AppendEntries>(&message.body);
+        append != nullptr && find_refused_entry_) {
+      if (const auto index = find_refused_entry_(append->entries))
+        raft_.refuse_entry(message.term, *index);
+    }
     raft_.step(dependencies_.clock.now_ms(), message);
     report_raft_state();
   }
+  // Sets a function that returns the first of a leader's entries that the state machine can't
+  // apply. This replica then asks for a snapshot; see raft::Raft::refuse_entry.
+  using FindRefusedEntry = std::function<std::optional<Index>(const std::vector<raft::Entry>&)>;
+  void set_entry_check(FindRefusedEntry find) { find_refused_entry_ = std::move(find); }
   void on_peer_unreachable(NodeId peer) {
     raft_.unreachable(dependencies_.clock.now_ms(), peer);
     report_raft_state();
@@ -483,6 +492,7 @@ class Replica {
   raft::Raft raft_;
   TermHistory history_{group_};
   LeaderTransferHooks leader_transfer_hooks_;
+  FindRefusedEntry find_refused_entry_;
 
   std::deque<PendingProposal> pending_proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, PendingRead> pending_reads_;  // waiting reads, by id

@@ -66,9 +66,7 @@ void describe(auto& field, SameIgnoringConst<StoredValue> auto& value) {
 }
 
 void describe(auto& field, SameIgnoringConst<Operation> auto& operation) {
-  field.version(operation.cluster_version == ClusterVersion::k1_0
-                    ? min_operation_version(operation.type)
-                    : operation_format_version(operation.cluster_version));
+  field.version(operation_format_version(operation.cluster_version));
   proto::Operation::describe(field, operation);
 }
 
@@ -391,12 +389,12 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
           "Operation", version, ok, operation_format_version(ClusterVersion::kNewest))) {
     return *error;
   }
-  if (min_operation_version(operation.type) == 0)
+  if (!is_known(operation.type))
     return detail::damaged_record_error("Operation", "its type is unknown");
   if (has_scripts(operation.type) && lacks_lua(kThisBuildCapabilities))
     return Error{"Operation has a script, but this build of seshat has no Lua"};
-  if (version > kScriptOperationVersion)
-    operation.cluster_version = static_cast<ClusterVersion>(version - kScriptOperationVersion);
+  operation.cluster_version =
+      static_cast<ClusterVersion>(version - std::min(version, kFirstReleaseOperationVersion));
   return {};
 }
 

@@ -34,14 +34,13 @@ using raft::Term;
 inline constexpr std::uint32_t kRaftConfigRecordVersion = 2;
 // The highest record version of release 1.0.
 inline constexpr std::uint32_t kFirstReleaseRecordVersion = 6;
-// In release 1.0, an operation's format version depends on its type (min_operation_version()).
-inline constexpr std::uint32_t kCommandOperationVersion = 4;
-inline constexpr std::uint32_t kScriptOperationVersion = 5;
+// The highest operation version of release 1.0.
+inline constexpr std::uint32_t kFirstReleaseOperationVersion = 5;
 // These functions convert between a cluster version and the format versions of operations and
 // records. Each release after 1.0 increments both format versions, so that older releases refuse
 // the newer data.
 [[nodiscard]] constexpr std::uint32_t operation_format_version(ClusterVersion version) {
-  return kScriptOperationVersion + static_cast<std::uint32_t>(version);
+  return kFirstReleaseOperationVersion + static_cast<std::uint32_t>(version);
 }
 [[nodiscard]] constexpr std::uint32_t record_format_version(ClusterVersion version) {
   return kFirstReleaseRecordVersion + static_cast<std::uint32_t>(version);
@@ -197,31 +196,10 @@ enum class OperationType : std::uint8_t {
   kDropSlowWrites = 25,
 };
 
-// Returns the format version of an operation in a 1.0 cluster, or 0 if the type is unknown.
-[[nodiscard]] constexpr std::uint32_t min_operation_version(OperationType type) {
-  switch (type) {
-    case OperationType::kSet:
-    case OperationType::kDelete:
-    case OperationType::kSetMembership:
-    case OperationType::kSetShardMap:
-      return 1;
-    case OperationType::kAdvanceClock:
-    case OperationType::kTrackRemovals:
-    case OperationType::kChangeAclUsers:
-    case OperationType::kCommand:
-    case OperationType::kTransaction:
-    case OperationType::kRemoveExpired:
-    case OperationType::kOutbox:
-    case OperationType::kMoveStep:
-    case OperationType::kCommitStep:
-    case OperationType::kDropSlowWrites:
-      return kCommandOperationVersion;
-    case OperationType::kScripts:
-    case OperationType::kOutboxScripts:
-    case OperationType::kCommitScripts:
-      return kScriptOperationVersion;
-  }
-  return 0;
+[[nodiscard]] constexpr bool is_known(OperationType type) {
+  using enum OperationType;
+  return (type >= kSet && type <= kSetShardMap) || type == kAdvanceClock || type == kTrackRemovals ||
+         (type >= kChangeAclUsers && type <= kDropSlowWrites);
 }
 
 // Returns whether the operation is a plain SET or DEL. These carry no command name and no limits.
@@ -333,7 +311,8 @@ struct Operation {
   // one. 0: no check.
   Index order_check_from_index = {};
   bool may_wait_for_locks = false;      // the leader may wait for locked keys (node/lock_queue.hpp)
-  ClusterVersion cluster_version = {};  // the cluster version that the leader knew
+  // The cluster version that the leader knew.
+  ClusterVersion cluster_version = ClusterVersion::kPrevious;
   DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
   bool tracks_read_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
   // The remaining fields were added in release 1.2.

@@ -35,6 +35,7 @@
 #include "seshat/format/codec.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/format/releases.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/carried_reads.hpp"
@@ -115,6 +116,10 @@ class KeyValueStateMachine final : public StateMachine {
   // could compare a key's old expiry time with the new clock, and treat a live key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
+  // Returns the first of `entries` after `commit_index` that may need the rules of a release before
+  // the previous one. The log of an upgraded cluster can begin with such entries. Thread-safe.
+  [[nodiscard]] std::optional<Index> find_too_old_entry(const std::vector<raft::Entry>& entries,
+                                                        Index commit_index) const;
   // Returns the last entry that has been executed. It rises before the rows are visible.
   [[nodiscard]] const std::atomic<std::uint64_t>& executed_index() const { return executed_index_; }
   // Returns whether this node has deleted the shard's keys because the replica moved to another
@@ -236,6 +241,7 @@ class KeyValueStateMachine final : public StateMachine {
   // A copy of `state_.time_ms` for other threads.
   std::atomic<std::uint64_t> applied_time_ms_{0};
   std::atomic<bool> may_have_expiring_keys_{false};
+  std::atomic<ClusterVersion> applied_cluster_version_{};
   DatabaseStorageNumbers database_storage_numbers_;
   // Digests of the applied writes, used to compare replicas.
   StateDigestTracker digest_tracker_;
@@ -358,6 +364,7 @@ inline Result<AppliedState> KeyValueStateMachine::load_state(const OrderedMap& m
 inline void KeyValueStateMachine::publish_applied_state() {
   database_storage_numbers_.finish_renumbering(state_.databases);
   applied_time_ms_ = state_.time_ms;
+  applied_cluster_version_.store(state_.cluster_version, std::memory_order_release);
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
   const std::uint64_t batch_earliest_expiry_ms =
       std::exchange(earliest_expiry_in_batch_ms_, Keyspace::kNeverExpires);
@@ -366,6 +373,17 @@ inline void KeyValueStateMachine::publish_applied_state() {
          !earliest_new_expiry_ms_.compare_exchange_weak(published_earliest_expiry_ms,
                                                         batch_earliest_expiry_ms)) {
   }
+}
+
+inline std::optional<Index> KeyValueStateMachine::find_too_old_entry(
+    const std::vector<raft::Entry>& entries, Index commit_index) const {
+  if (applied_cluster_version_ >= ClusterVersion::kPrevious) return std::nullopt;
+  for (const raft::Entry& entry : entries) {
+    if (entry.index <= commit_index || entry.type != raft::EntryType::kNormal) continue;
+    const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
+    if (operation && operation->cluster_version < ClusterVersion::kPrevious) return entry.index;
+  }
+  return std::nullopt;
 }
 
 inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
@@ -472,6 +490,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   // yet learned of an upgrade.
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
+  // find_too_old_entry() and store/old_data.hpp keep such entries away.
+  if (state_.cluster_version < ClusterVersion::kPrevious)
+    return Error{old_rules_problem(state_.cluster_version)};
   const std::string_view payload = detail::entry_payload(entry);
   const bool has_stored_access_state = access_state_writer_->version != 0;
   const bool is_recording_key_move =

@@ -50,6 +50,8 @@ class Shard final : public Group {
     std::function<void(std::function<void()>)> post;
     // Receives the keyspace notifications and script messages that applied entries have produced.
     std::function<void(GroupId, std::span<const KeyEvent>)> on_key_events;
+    // Reports, at most once a minute, that the leader has sent an entry that is too old to apply.
+    std::function<void(GroupId, Index)> on_too_old_entry;
   };
 
   Shard(GroupId id, Environment environment)
@@ -72,6 +74,7 @@ class Shard final : public Group {
         state_machine_.is_replica_dropped() ||
         (is_new_member && options.dependencies.is_partially_replicated);
     Group::start(std::move(options));
+    replica_->set_entry_check(std::bind_front(&Shard::find_too_old_entry, this));
     last_index_at_startup_ = raft().log().last_index();
     started_at_ms_ = client_caches_fresh_at_ms_ = apply_rate_sampled_at_ms_ =
         environment_.clock.now_ms();
@@ -262,6 +265,14 @@ class Shard final : public Group {
         std::ranges::upper_bound(events, last_index_at_startup_, {}, &KeyEvent::index);
     environment_.on_key_events(id_, {first_new_event, events.end()});
   }
+  [[nodiscard]] std::optional<Index> find_too_old_entry(const std::vector<raft::Entry>& entries) {
+    const auto index = state_machine_.find_too_old_entry(entries, raft().commit_index());
+    if (index && environment_.clock.now_ms() >= next_old_entry_report_at_ms_) {
+      next_old_entry_report_at_ms_ = environment_.clock.now_ms() + 60'000;
+      environment_.on_too_old_entry(id_, *index);
+    }
+    return index;
+  }
   // Sets the timestamp and cluster version of `operation`, and proposes it to Raft.
   Index stamp_and_propose(Operation&& operation, Waiter& waiter);
   void update_lock_queue() {
@@ -327,6 +338,7 @@ class Shard final : public Group {
   Term last_term_as_leader_;
   std::uint64_t started_at_ms_ = 0;
   std::uint64_t leadership_ended_at_ms_ = 0;
+  std::uint64_t next_old_entry_report_at_ms_ = 0;
   bool was_leader_last_iteration_ = false;
   // Whether the shard had ever applied a write when this node last lost its leadership.
   bool had_data_at_step_down_ = false;

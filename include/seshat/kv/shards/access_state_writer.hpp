@@ -11,6 +11,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/releases.hpp"
 #include "seshat/kv/shards/read_write_sets.hpp"
 
 namespace seshat {
@@ -26,9 +27,12 @@ class AccessStateWriter {
   [[nodiscard]] Result<void> load_from_rows(const OrderedMap& map) {
     ShardAccessState state;
     Ownership ownership;
+    ClusterVersion oldest_version = ClusterVersion::kNewest;
     if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, state) ||
-        !read_transactions(map, state))
+        !read_transactions(map, state, oldest_version))
       return Error{"the locks and the ownership of a shard can't be read"};
+    if (oldest_version < ClusterVersion::kPrevious)
+      return Error{"a transaction is not finished yet, and " + old_rules_problem(oldest_version)};
     const bool is_initial_state =
         ownership.move_number == 0 && state.prepared_transactions.empty() &&
         state.committed_transactions.empty() && state.max_aborted_timestamp == 0 &&
@@ -155,7 +159,9 @@ class AccessStateWriter {
       state.last_refused_index_by_bucket[i].value = read_big_endian(row.substr(8 + 8 * i, 8));
     return true;
   }
-  [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state) {
+  // Lowers `oldest_version` to that of each prepared transaction.
+  [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state,
+                                              ClusterVersion& oldest_version) {
     bool ok = true;
     const Lookup lookup = map.scan(
         std::string(1, kTransactionRowPrefix), kAbortAndRefusalRowKey,
@@ -165,9 +171,12 @@ class AccessStateWriter {
           ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
                codec::decode_operation_into(operation, row.operation) &&
                decode_commit_step(operation);
-          if (ok)
-            add_transaction_to_state(state, *decode_commit_step(operation), operation, row.index);
-          return ok;
+          if (!ok) return false;
+          const CommitStep step = *decode_commit_step(operation);
+          if (step.kind == CommitStep::Kind::kPrepare)
+            oldest_version = std::min(oldest_version, operation.cluster_version);
+          add_transaction_to_state(state, step, operation, row.index);
+          return true;
         });
     return ok && lookup != Lookup::kFailed;
   }
