@@ -82,7 +82,6 @@ class FakeStore : public ReplicatedStore {
   [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::kNewest; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
-  [[nodiscard]] bool should_wait_for_upgrade() override { return false; }
   [[nodiscard]] bool has_sql() const override { return false; }
 };
 

@@ -186,8 +186,11 @@ class Membership {
       const std::string& fresh_cluster_id, std::uint64_t time_ms) const;
 
   // ---- the cluster version (format/cluster_version.hpp)
+  // Returns the version whose rules this node follows. A node that replays the log sees older
+  // records, or none. All its peers run at least the previous release, so that version is safe.
   [[nodiscard]] ClusterVersion cluster_version() const {
-    return stored_membership_ ? stored_membership_->cluster_version() : ClusterVersion::k1_0;
+    return std::max(stored_membership_ ? stored_membership_->cluster_version() : ClusterVersion{},
+                    ClusterVersion::kPrevious);
   }
   // Returns a copy of the membership record with a higher cluster version. Returns nullopt if any
   // member does not accept that version. Also returns nullopt while a member is down, because it
@@ -289,13 +292,17 @@ class Membership {
     return hello.shard_count != 0 && self_.shard_count != 0 &&
            hello.shard_count != self_.shard_count;
   }
+  // Returns the highest version that the sender of `hello` lets the cluster have.
+  [[nodiscard]] static ClusterVersion version_allowed_by(const Hello& hello) {
+    return hello.blocks_version_upgrade ? ClusterVersion::kPrevious : hello.max_cluster_version();
+  }
   // Sets the initial members and their addresses, and updates their hash for the handshake.
   void set_initial_members(std::map<NodeId, std::string> addresses) {
     initial_members_ = std::move(addresses);
     self_.bootstrap_settings_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
-  void copy_from_hello(const Hello& hello, NodeInfo& info) const {
+  static void copy_from_hello(const Hello& hello, NodeInfo& info) {
     info.incarnation = hello.incarnation;
     info.client_addr = hello.client_addr;
     info.client_tls_port = hello.client_tls_port;
@@ -304,7 +311,7 @@ class Membership {
     if (!hello.addr.empty()) info.addr = hello.addr;
     info.max_record_version = hello.max_record_version;
     info.capabilities = hello.capabilities;
-    if (cluster_version() >= ClusterVersion::k1_2) info.relocated_at_ms = hello.relocated_at_ms;
+    info.relocated_at_ms = hello.relocated_at_ms;
   }
   // Returns one attribute of node `id`, from its last handshake or else from the membership record.
   template <class Value>
@@ -510,6 +517,11 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
         info.incarnation = initial_member_incarnations_.at(id);
       info.joined_at_ms = time_ms;
     }
+    // A new cluster has the newest version, unless a founder that has started can't follow.
+    ClusterVersion version = version_allowed_by(self_);
+    for (const auto& [id, hello] : peer_hellos_)
+      version = std::min(version, version_allowed_by(hello));
+    next_record.version = record_format_version(version);
   }
   for (auto& [id, info] : next_record.members) {
     const auto peer = peer_hellos_.find(id);
@@ -528,18 +540,16 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
 
 inline std::optional<ClusterMembership> Membership::membership_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
-  ClusterVersion max_common_version = self_.max_cluster_version();
-  if (!stored_membership_ || max_common_version <= cluster_version() ||
-      self_.blocks_version_upgrade)
+  ClusterVersion max_common_version = version_allowed_by(self_);
+  if (!stored_membership_ || max_common_version <= stored_membership_->cluster_version())
     return std::nullopt;
   for (const auto& [id, info] : stored_membership_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
-    if (peer == peer_hellos_.end() || !is_connected(id) || peer->second.blocks_version_upgrade)
-      return std::nullopt;
-    max_common_version = std::min(max_common_version, peer->second.max_cluster_version());
+    if (peer == peer_hellos_.end() || !is_connected(id)) return std::nullopt;
+    max_common_version = std::min(max_common_version, version_allowed_by(peer->second));
   }
-  if (max_common_version <= cluster_version()) return std::nullopt;
+  if (max_common_version <= stored_membership_->cluster_version()) return std::nullopt;
   ClusterMembership next_record = *stored_membership_;
   next_record.version = record_format_version(max_common_version);
   ++next_record.membership_version;

@@ -216,9 +216,6 @@ class ReplicatedStore {
   // log's memory, or when too many forwarded writes wait for the leader. Further writes then stay
   // in the input buffers of their connections until the pause ends.
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
-  // Returns true while a newly created cluster is still upgrading from version 1.0 to the newest
-  // cluster version. Requests that need the newer version must wait.
-  [[nodiscard]] virtual bool should_wait_for_upgrade() = 0;
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
   virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;

@@ -126,8 +126,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // users as complete, unless it was still joining the cluster.
   void start() {
     const ClusterMember& local_member = environment_.local_member;
-    is_version_upgrade_pending_ =
-        !local_member.membership().record() && environment_.config.cluster.auto_upgrade;
     knows_all_acl_users_ =
         environment_.groups.replica(kFirstDataGroup).raft().last_applied() != Index{} &&
         !local_member.is_joining() &&
@@ -143,8 +141,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     bool has_pause_ended = std::erase_if(write_paused_groups_, can_forward_more_writes) != 0;
     for (const auto& shard : environment_.groups.shards())
       has_pause_ended = shard->try_end_write_pause() || has_pause_ended;
-    if (upgrade_wait_deadline_ms_ != 0 && !should_wait_for_upgrade())
-      has_pause_ended = std::exchange(is_version_upgrade_pending_, false) || has_pause_ended;
     return pending_elections_.take_leader_wait_ended_flag() || has_pause_ended;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
@@ -391,16 +387,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     write_paused_groups_.insert(group);
     return true;
   }
-  // Returns true while requests should wait for the cluster version to be raised. A new cluster
-  // starts at version 1.0, and upgrades itself soon after. The wait has a timeout, because the
-  // upgrade can't happen while a member is down or runs an older release.
-  [[nodiscard]] bool should_wait_for_upgrade() override {
-    constexpr std::uint64_t kMaxUpgradeWaitMs = 2000;
-    if (!is_version_upgrade_pending_ || cluster_version() == ClusterVersion::kNewest) return false;
-    if (upgrade_wait_deadline_ms_ == 0)
-      upgrade_wait_deadline_ms_ = environment_.clock.now_ms() + kMaxUpgradeWaitMs;
-    return environment_.clock.now_ms() < upgrade_wait_deadline_ms_;
-  }
 
  private:
   static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
@@ -598,10 +584,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   std::uint64_t moved_slots_expire_at_ms_ = 0;
   RemoteReadHandler* remote_read_handler_ = nullptr;
   bool knows_all_acl_users_ = false;
-  // Whether requests may have to wait for a new cluster to raise its version; see
-  // should_wait_for_upgrade().
-  bool is_version_upgrade_pending_ = false;
-  std::uint64_t upgrade_wait_deadline_ms_ = 0;  // 0 until the first request waits
   // The log index that this node must apply before it knows all ACL users.
   std::optional<Index> acl_catch_up_index_;
   std::set<GroupId> write_paused_groups_;  // groups with too many forwarded writes in flight

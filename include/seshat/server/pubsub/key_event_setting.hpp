@@ -8,8 +8,7 @@
 //     ^                       │ refused                   until all nodes have applied the value
 //     └───────────────────────┘
 //
-// A change stays on this node until the cluster has the version 1.2. From then on, it is given up
-// after kTimeoutMs, because it could overwrite a newer value.
+// A change is given up after kTimeoutMs, because it could overwrite a newer value.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_PUBSUB_KEY_EVENT_SETTING_HPP
@@ -65,19 +64,17 @@ class KeyEventSetting {
   // Takes the next step. Call it in each iteration of the event loop.
   void poll(ReplicatedStore& store) {
     if (finished_count_ == change_count_ && waits_.empty()) return;
-    const bool can_store = store.cluster_version() >= ClusterVersion::k1_2;
-    if (can_store && !give_up_at_ms_) give_up_at_ms_ = server_.now_ms() + kTimeoutMs;
-    if (can_store && state_ == State::kIdle && server_.now_ms() >= *give_up_at_ms_) {
+    if (!give_up_at_ms_) give_up_at_ms_ = server_.now_ms() + kTimeoutMs;
+    if (state_ == State::kIdle && server_.now_ms() >= *give_up_at_ms_) {
       finished_count_ = change_count_;
       for (const Wait& wait : std::exchange(waits_, {})) wait.done(false);
     }
-    if (can_store && server_.now_ms() >= retry_at_ms_) {
+    if (server_.now_ms() >= retry_at_ms_) {
       if (state_ == State::kCommitted) query_peers();
       if (state_ == State::kIdle && finished_count_ < change_count_) propose(store);
     }
     while (!waits_.empty()) {
-      const bool is_in_effect = can_store ? waits_.front().change_count <= finished_count_
-                                          : !store.should_wait_for_upgrade();
+      const bool is_in_effect = waits_.front().change_count <= finished_count_;
       if (!is_in_effect && server_.now_ms() < waits_.front().deadline_ms) return;
       const Wait wait = std::move(waits_.front());
       waits_.pop_front();

@@ -118,9 +118,6 @@ class AdmissionControl {
          access_control_.is_command_paused(is_subject_to_write_pause(command))) ||
         ((may_write || access_control_.should_wait_for_leader) &&
          must_wait_for_raft_group(command, args, may_write)) ||
-        ((command.has_flag(kScripting) || session_.transaction.is_in_multi() ||
-          (may_write && is_forwarded())) &&
-         store_.should_wait_for_upgrade()) ||
         (command.has_flag(kPublishes) && !server_.can_publish_now()) ||
         (adds_subscription(command) && !server_.try_subscribe_to_peers()) ||
         (command.has_flag(kNeedsChangeReports) && !try_start_key_tracking());
@@ -139,10 +136,6 @@ class AdmissionControl {
     return std::ranges::any_of(session_.transaction.commands(), [](const auto& queued) {
       return queued.command->has_flag(kSubscribes);
     });
-  }
-  // Returns whether the client's writes may go to another node.
-  [[nodiscard]] bool is_forwarded() const {
-    return requests_.should_forward() && !store_.is_leader_of(kFirstDataGroup).value_or(false);
   }
   // A command without keys runs at once. So it waits here if it could affect an earlier request
   // that has not run yet, as SUBSCRIBE and CONFIG SET can.
