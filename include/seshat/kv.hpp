@@ -522,12 +522,9 @@ inline std::string_view argument_size_error(const Command& command, Args args,
 }
 
 // Undoes the running transaction or script if `reply` reports an exceeded limit. This applies only
-// to limits that Redis does not have, such as the key size. Does nothing until the whole cluster
-// runs version 1.1.
+// to limits that Redis does not have, such as the key size.
 inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view reply) {
-  if (!reply.starts_with('-') || to_apply.budget == nullptr ||
-      to_apply.keyspace.cluster_version() < ClusterVersion::k1_1)
-    return;
+  if (!reply.starts_with('-') || to_apply.budget == nullptr) return;
   static constexpr std::pair<std::string_view, Outcome::Limit> kLimitsByErrorPrefix[] = {
       {"ERR key too large", Outcome::kKeyTooLarge},
       {"ERR value too large", Outcome::kValueTooLarge},
@@ -607,7 +604,6 @@ inline bool apply_command(const CommandToApply& to_apply) {
   if (command->read(call, reply) != Lookup::kFound) keyspace.mark_read_failed();
   undo_if_limit_error(to_apply, std::string_view(to_apply.reply).substr(reply_size_before_command));
   if (scratch.is_budget_exceeded) keyspace.mark_limit_exceeded();
-  keyspace.add_copied_bytes(scratch.read_bytes);
   keyspace.lookup_counts().hits += scratch.hits;
   keyspace.lookup_counts().misses += scratch.misses;
   return true;

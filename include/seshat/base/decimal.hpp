@@ -36,7 +36,6 @@ class Decimal {
   // Returns `left` + `right`, or nullopt if the sum is not finite.
   friend std::optional<Decimal> checked_sum(const Decimal& left, const Decimal& right);
   // Returns whether the parsed value is wrong because of a huge exponent, as in 1e-9999999999.
-  // parse() still accepts such input, because Raft logs from release 1.0 must replay unchanged.
   [[nodiscard]] bool has_exponent_overflow() const { return has_exponent_overflow_; }
   // Formats the number without an exponent and without trailing zeros.
   [[nodiscard]] std::string to_string() const;

@@ -269,8 +269,7 @@ inline CommandOutcome try_backup(const Options& options, const std::string& loca
   }
 
   const std::shared_ptr<Client> client = std::move(connection);
-  const bool includes_users =
-      !is_rdb && !field_as_text(begin_outcome.reply, "version").starts_with("1.0.");
+  const bool includes_users = !is_rdb;
   if (const Result<void> users_requested =
           includes_users ? send_backup_subcommand(options, *client, "USERS") : Result<void>();
       !users_requested)
@@ -287,8 +286,6 @@ inline CommandOutcome try_backup(const Options& options, const std::string& loca
     summary.has_output_failed = !result;
   }
   if (!result) return make_refusal_outcome(result.error().text);
-  if (!includes_users && !is_rdb)
-    err << "seshat: this backup has no ACL users, because the node runs 1.0\n";
   const bool includes_everything = includes_users && has_sql == (summary.sql_size_bytes != 0);
   if (includes_everything && !send_backup_subcommand(options, *client, "DONE"))
     err << "seshat: the backup is complete, but the cluster could not record its time\n";

@@ -407,8 +407,7 @@ inline ShardMap Placement::desired_shard_map(const OperatorOverrides& overrides)
   ShardMap map = shard_map_ ? *shard_map_ : dependencies_.routing.shard_map();
   if (map.replication_factor == 0) map.replication_factor = dependencies_.replication_factor;
   if (shard_map_) {
-    if (dependencies_.membership.cluster_version() >= ClusterVersion::k1_1)
-      abandon_leaderless_empty_shards(map);
+    abandon_leaderless_empty_shards(map);
     move_plans::advance_plan(
         map, {next_shard_map_epoch(), overrides.key_move_request, latest_move_report_,
               last_finished_move_number_, dependencies_.can_reach,
@@ -757,8 +756,6 @@ inline void Placement::on_peer_status(NodeId from, const NodeStatus& status) {
   if (status.free_disk_bytes != 0) {
     reported_room_bytes_[from] =
         status.free_disk_bytes - std::min(status.free_disk_bytes, status.disk_reserve_bytes);
-  } else if (status.disk_bytes_for_moves != 0) {  // release 1.1
-    reported_room_bytes_[from] = status.disk_bytes_for_moves;
   }
   if (status.move) on_move_report(*status.move);
   reachable_nodes_by_peer_[from] = status.reachable_voters;

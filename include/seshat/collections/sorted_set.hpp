@@ -119,13 +119,12 @@ class SortedSet {
   // Erases `count` members from rank `first_rank` on. The cost is O(log n) for each erased member.
   // If most members are erased, the cost is O(log n) for each remaining member instead.
   void erase_range(std::uint64_t first_rank, std::uint64_t count);
-  // Makes erase_range() hold at most about 16 MB of members in memory at a time. The limit affects
-  // which pages are written, so either all replicas must call this function, or none.
-  void enable_erase_memory_limit() { max_bytes_per_erase_step_ = 16 << 20; }
 
  private:
   // How many members erase_range() reads into memory at a time.
   static constexpr std::uint64_t kMaxMembersPerEraseStep = 65'536;
+  // The same limit in bytes. It affects which pages are written, so a change needs a new version.
+  static constexpr std::uint64_t kMaxBytesPerEraseStep = 16 << 20;
   // The next two functions update the member-to-score tree for `count` members from rank
   // `first_rank` on. Both return how many members they processed, which may be fewer than `count`.
   std::uint64_t remove_range_from_member_tree(std::uint64_t first_rank, std::uint64_t count);
@@ -142,7 +141,6 @@ class SortedSet {
 
   Collection elements_;
   // The limit on the total size of the members that are read into memory at a time.
-  std::uint64_t max_bytes_per_erase_step_ = Budget::kUnlimited;
 };
 
 // =================================================================================================
@@ -241,12 +239,12 @@ inline std::uint64_t SortedSet::remove_range_from_member_tree(std::uint64_t firs
   std::vector<std::string> erased_keys;
   (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double) {
     erased_keys.push_back(Collection::hash_prefixed_key(member));
-    return (total_member_bytes += member.size()) < max_bytes_per_erase_step_;
+    return (total_member_bytes += member.size()) < kMaxBytesPerEraseStep;
   });
   std::ranges::sort(erased_keys);
   elements_.member_to_score_tree()->erase_many(
       std::vector<std::string_view>(erased_keys.begin(), erased_keys.end()));
-  return total_member_bytes < max_bytes_per_erase_step_ ? count : erased_keys.size();
+  return total_member_bytes < kMaxBytesPerEraseStep ? count : erased_keys.size();
 }
 
 inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first_rank,
@@ -257,9 +255,9 @@ inline std::uint64_t SortedSet::add_range_to_member_tree(std::uint64_t first_ran
   (void)visit(first_rank, count, Direction::kForward, [&](std::string_view member, double score) {
     member_tree_entries.emplace_back(Collection::hash_prefixed_key(member),
                                      encode_score_and_member(score, {}));
-    return (total_member_bytes += member.size()) < max_bytes_per_erase_step_;
+    return (total_member_bytes += member.size()) < kMaxBytesPerEraseStep;
   });
-  if (total_member_bytes >= max_bytes_per_erase_step_) count = member_tree_entries.size();
+  if (total_member_bytes >= kMaxBytesPerEraseStep) count = member_tree_entries.size();
   put_in_member_tree(std::move(member_tree_entries));
   return count;
 }

@@ -9,10 +9,13 @@
 // If a release changes what a command writes, replies or counts as work, the new behavior must
 // therefore depend on the cluster version:
 //
-//   if (keys.cluster_version() >= ClusterVersion::k1_1) ...
+//   if (keys.cluster_version() >= ClusterVersion::k2_0) ...
 //
 // The cluster version rises only after all members are upgraded. Until then, upgraded nodes write
 // only what the older release can read.
+//
+// A release has only its own rules and those of its predecessor. It never applies an older entry:
+// it asks for a snapshot instead (node/shard.hpp), or refuses to start (store/old_data.hpp).
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_CLUSTER_VERSION_HPP
@@ -26,11 +29,9 @@
 namespace seshat {
 
 // Counts the major and minor releases since 1.0. A record that has no cluster version is from 1.0.
-// A version gets its name here when the first rule depends on it.
+// A version has a name here while rules depend on it.
 enum class ClusterVersion : std::uint8_t {
-  k1_0 = 0,  // NOLINT(readability-identifier-naming)
   // The changes that depend on a version are marked with a star in docs/changelog.md.
-  k1_1 = 1,  // NOLINT(readability-identifier-naming)
   k1_2 = 2,  // NOLINT(readability-identifier-naming)
   k2_0 = 3,  // NOLINT(readability-identifier-naming)
   kNewest = k2_0 + SESHAT_VERSION_MINOR,

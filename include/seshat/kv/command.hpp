@@ -143,11 +143,10 @@ struct WriteCall {
 
   [[nodiscard]] bool is_validation_only() const { return keyspace == nullptr; }
   // Counts `work_units` against the work limit of the current log entry, and returns false if the
-  // limit is exceeded. Counts nothing if the cluster is older than `version`.
-  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
-                                                   std::uint64_t work_units) const {
+  // limit is exceeded.
+  [[nodiscard]] bool try_charge_work(std::uint64_t work_units) const {
     return command_to_apply == nullptr ||
-           command_to_apply->keyspace.try_charge_work_since_version(version, work_units);
+           command_to_apply->keyspace.rows().try_charge_work(work_units);
   }
   // Returns true if a blocking command is being retried and `key` now has the wrong type. The
   // command must then skip the key. As in Redis, the client keeps waiting instead of getting
@@ -467,17 +466,13 @@ struct Command {
   ReplyMergePolicy reply_merge_policy = ReplyMergePolicy::kAllSucceeded;
   // The cluster version that introduced the command. In an older cluster, clients get an error, and
   // scripts in log entries do not see the command.
-  ClusterVersion min_cluster_version = ClusterVersion::k1_0;
+  ClusterVersion min_cluster_version = {};
   std::string_view short_name = strip_parent_command(name);  // "get" for "config|get"
 
   [[nodiscard]] constexpr bool has_flag(CommandFlag flag) const { return (flags & flag) != 0; }
   [[nodiscard]] constexpr bool is_write() const { return kind == CommandKind::kWrite; }
   [[nodiscard]] constexpr bool is_read() const {
     return kind == CommandKind::kRead || kind == CommandKind::kScan || kind == CommandKind::kWatch;
-  }
-  // Returns whether transactions may contain the command in a cluster of this version.
-  [[nodiscard]] constexpr bool is_allowed_in_transaction(ClusterVersion version) const {
-    return !has_flag(kNoMulti) && (kind != CommandKind::kScan || version >= ClusterVersion::k1_1);
   }
   // Returns whether the command reads or writes keys. Such commands can run in a log entry.
   [[nodiscard]] constexpr bool accesses_keys() const { return is_read() || is_write(); }
@@ -646,7 +641,6 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
   };
   std::erase_if(commands_, is_too_new);
   for (Command& command : commands_) {
-    if (!command.is_allowed_in_transaction(version)) command.flags |= kNoMulti;
     if (std::ranges::none_of(command.subcommands, is_too_new)) continue;
     std::erase_if(
         filtered_subcommands_.emplace_back(command.subcommands.begin(), command.subcommands.end()),

@@ -90,8 +90,7 @@ class KeyAccessObserver {
 class Keyspace {
  public:
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
-  // For the memory limit, this many copied bytes count as one written byte; see
-  // charged_memory_bytes().
+  // A command may read this many bytes for each byte that its reply may have.
   static constexpr std::uint64_t kWriteToCopyCostRatio = 32;
   // Buffers that are reused for every log entry, to avoid allocations.
   struct ScratchBuffers {
@@ -129,12 +128,6 @@ class Keyspace {
   [[nodiscard]] Index entry_index() const { return entry_index_; }
   [[nodiscard]] std::uint64_t now_ms() const { return applied_state_.time_ms; }
   [[nodiscard]] ClusterVersion cluster_version() const { return applied_state_.cluster_version; }
-  // Charges `work_units` to the log entry if the cluster version is at least `version`. Returns
-  // false if the entry's work limit is exceeded.
-  [[nodiscard]] bool try_charge_work_since_version(ClusterVersion version,
-                                                   std::uint64_t work_units) {
-    return cluster_version() < version || budgeted_rows_.try_charge_work(work_units);
-  }
   // Returns the expiry cutoff: keys and fields that expire at this time or earlier are absent.
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
     return is_import_batch_ ? 0 : applied_state_.time_ms;
@@ -237,21 +230,13 @@ class Keyspace {
   [[nodiscard]] std::uint64_t written_bytes() const {
     return written_value_bytes_ + budgeted_rows_.changed_value_bytes();
   }
-  // Returns how many bytes count towards the log entry's memory limit. All written bytes count. In
-  // cluster version 1.0, a fraction of the bytes that were read and copied counts too.
-  [[nodiscard]] std::uint64_t charged_memory_bytes() const {
-    const bool are_copied_bytes_charged = cluster_version() == ClusterVersion::k1_0;
-    return written_bytes() + (are_copied_bytes_charged ? copied_bytes_ / kWriteToCopyCostRatio : 0);
-  }
   // Returns how much memory this log entry may use. `max_reply_bytes` is the size limit for the
   // entry's replies, and `max_memory_bytes` is the configured memory limit for one write.
   [[nodiscard]] std::uint64_t memory_limit_bytes(std::uint64_t max_reply_bytes,
                                                  std::uint64_t max_memory_bytes) const {
-    if (cluster_version() == ClusterVersion::k1_0 || budgeted_rows_.budget().must_finish_quickly)
-      return max_reply_bytes;
+    if (budgeted_rows_.budget().must_finish_quickly) return max_reply_bytes;
     return std::max(max_reply_bytes, max_memory_bytes);
   }
-  void add_copied_bytes(std::uint64_t bytes) { copied_bytes_ += bytes; }
   // How many keys the entry's read commands have found and missed, for INFO.
   struct LookupCounts {
     std::uint64_t hits = 0;
@@ -404,7 +389,6 @@ class Keyspace {
   // `header`. Returns false if the value must stay in the row of its key.
   [[nodiscard]] bool try_write_separate_string(std::string_view data, std::string& header) {
     constexpr std::uint64_t kMaxNewIds = 1 << 15;  // half of the ids of a log entry
-    if (cluster_version() < ClusterVersion::k1_2) return false;
     auto old_header = loaded_row_exists_ ? separate_string_header(loaded_value_) : std::nullopt;
     if (!old_header && new_collection_count_ >= kMaxNewIds) return false;
     if (!old_header) old_header.emplace().id = new_collection_id(loaded_key_);
@@ -439,7 +423,6 @@ class Keyspace {
   const Index entry_index_;
   KeyEventCollector* key_event_collector_ = nullptr;  // may be null
   std::uint64_t written_value_bytes_ = 0;
-  std::uint64_t copied_bytes_ = 0;
   LookupCounts lookup_counts_;
   bool has_read_failed_ = false;
   std::uint64_t earliest_new_expiry_ms_ = kNeverExpires;
@@ -546,7 +529,6 @@ inline void Keyspace::load_key(std::string_view key) {
       (was_written_by_entry ? kWorkPerLookup : work_to_read_stored_row(lookup)) +
       kWorkPerKeyByte * key.size());
   if (loaded_row_exists_) {
-    add_copied_bytes(loaded_value_.data.size());
     // Charge only half the value's size, because a read makes fewer copies than put().
     (void)budgeted_rows_.try_charge_work(loaded_value_.data.size() / 2);
   }
@@ -627,7 +609,6 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   unbudgeted_rows_.put(loaded_row_key_, value_buffer_);
   budgeted_rows_.charge_row_overhead(key);
   (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
-  add_copied_bytes(data.size());
   (void)budgeted_rows_.try_charge_work(2 * data.size());
   written_value_bytes_ += counted_bytes(new_value);
   subtract_overwritten_bytes();
@@ -744,9 +725,6 @@ inline void Keyspace::report_to_blocked_clients(ValueType type, std::string_view
 inline collections::CollectionId Keyspace::new_collection_id(std::string_view key) {
   constexpr int kCounterBits = 16;
   constexpr int kIdPrefixShift = 58;
-  // In cluster version 1.0, each new collection counts as this many written bytes.
-  constexpr std::uint64_t kChargedBytesPerCollection = 16 << 10;
-  if (cluster_version() == ClusterVersion::k1_0) add_written_bytes(kChargedBytesPerCollection);
   if (new_collection_count_ >> kCounterBits != 0) budgeted_rows_.mark_over_budget();
   if (key_access_observer_ != nullptr) key_access_observer_->on_key_access(selected_database_, key);
   return {slot_of(key), database_storage_number_,

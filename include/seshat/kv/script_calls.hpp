@@ -13,7 +13,6 @@
 
 #include <array>
 #include <cstdint>
-#include <deque>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -52,23 +51,16 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
     {.name = "spublish", .arity = 3, .flags = kPublishFlags, .keys = {1, 1, 1, "not_key"},
      .group = "pubsub"},
     {.name = "time", .arity = 1, .flags = kLoading | kStale | kFast, .group = "server"},
-    {.name = "wait", .arity = 3, .flags = kConnectionCategory, .group = "generic",
-     .min_cluster_version = ClusterVersion::k1_1},
-    {.name = "waitaof", .arity = 4, .flags = kConnectionCategory, .group = "generic",
-     .min_cluster_version = ClusterVersion::k1_1},
+    {.name = "wait", .arity = 3, .flags = kConnectionCategory, .group = "generic"},
+    {.name = "waitaof", .arity = 4, .flags = kConnectionCategory, .group = "generic"},
 });
 // clang-format on
 
 // Returns the commands that scripts see in a cluster of this version.
 [[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
-  static const auto kCommandIndexByVersion = [] {
-    std::deque<CommandIndex> indexes;
-    const std::initializer_list<CommandTable> tables = {kv::commands(), kKeylessCommands};
-    while (indexes.size() <= static_cast<std::size_t>(ClusterVersion::kNewest))
-      indexes.emplace_back(tables, static_cast<ClusterVersion>(indexes.size()));
-    return indexes;
-  }();
-  return kCommandIndexByVersion[static_cast<std::size_t>(version)];
+  static const CommandIndex kPrevious({kv::commands(), kKeylessCommands}, ClusterVersion::kPrevious);
+  static const CommandIndex kNewest({kv::commands(), kKeylessCommands}, ClusterVersion::kNewest);
+  return version == ClusterVersion::kNewest ? kNewest : kPrevious;
 }
 
 // Returns the error text for a command that is unknown or not available to scripts.

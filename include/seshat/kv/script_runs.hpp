@@ -146,11 +146,8 @@ inline Lookup reply_with_error(resp::Writer& reply, std::string_view text) {
 // How many Lua instructions a read-only script may run on the event loop. They take about 2 ms.
 inline constexpr std::int64_t kMaxEventLoopLuaSteps = 500'000;
 
-// Returns this thread's interpreter, set to follow the rules of `version`.
-inline script::Interpreter& thread_local_interpreter(
-    ClusterVersion version = ClusterVersion::kNewest) {
+inline script::Interpreter& thread_local_interpreter() {
   thread_local script::Interpreter lua;
-  lua.set_cluster_version(version);
   return lua;
 }
 
@@ -338,7 +335,6 @@ class BudgetedScriptHost : public script::ScriptHost {
 // Returns how many steps (Lua instructions) a script may run without calling a command. This limit
 // stops an endless Lua loop well before the log entry's work limit would.
 [[nodiscard]] inline std::uint64_t max_steps_between_commands(Keyspace& keyspace) {
-  if (keyspace.cluster_version() == ClusterVersion::k1_0) return Budget::kUnlimited;
   return std::max(Operation::kDefaultMaxSteps,
                   keyspace.rows().budget().max_work_units / kWorkPerLuaInstruction / 4);
 }
@@ -431,7 +427,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     return script_invocation_.keyspace.selected_database();
   }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return script_invocation_.keyspace.charged_memory_bytes() <=
+    return script_invocation_.keyspace.written_bytes() <=
            per_command_budget_.max_memory_bytes;
   }
   // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
@@ -480,17 +476,15 @@ inline bool run_script_for_log_entry(const CommandToApply& invocation,
   script::Limits limits;
   limits.max_steps = host.steps_left();
   limits.must_finish_quickly = keyspace.rows().budget().must_finish_quickly;
-  const bool is_version_1_0 = keyspace.cluster_version() == ClusterVersion::k1_0;
-  if (!is_version_1_0 || invocation.budget->max_memory_bytes < limits.max_reply_bytes)
-    limits.max_reply_bytes = invocation.budget->max_memory_bytes;
+  limits.max_reply_bytes = invocation.budget->max_memory_bytes;
   if (invocation.max_memory_bytes != 0) limits.max_memory_bytes = invocation.max_memory_bytes;
   limits.random_seed = static_cast<std::uint32_t>(keyspace.next_random());
   resp::Writer reply(invocation.reply, resp::Protocol::kResp3);
   const script::StopReason stop_reason =
-      thread_local_interpreter(keyspace.cluster_version()).run(script, limits, host, reply);
-  if (stop_reason == script::StopReason::kStepLimit && !is_version_1_0)
+      thread_local_interpreter().run(script, limits, host, reply);
+  if (stop_reason == script::StopReason::kStepLimit)
     keyspace.mark_limit_exceeded(Outcome::kOutOfSteps);
-  if (stop_reason == script::StopReason::kReplyTooLarge && !is_version_1_0)
+  if (stop_reason == script::StopReason::kReplyTooLarge)
     keyspace.mark_limit_exceeded(Outcome::kReplyTooLarge);
   if (stop_reason != script::StopReason::kNone) keyspace.mark_limit_exceeded();
   charge_compilation_work(keyspace, script);

@@ -563,7 +563,7 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& ou
       charged_work_units + keyspace.script_compile_tracker().uncharged_work_units;
   outcome.was_slow = charged_work_units > kSlowEntryWorkThreshold;
   cost.size_bytes += outcome.reply.size() + outcome.called_commands.size() +
-                     outcome.carried_replies.size() + keyspace.charged_memory_bytes();
+                     outcome.carried_replies.size() + keyspace.written_bytes();
   cost.work_units += work_units;
   const bool is_too_much_work =
       options.must_finish_quickly
@@ -584,7 +584,7 @@ inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operat
   const bool has_work_limit =
       (!is_set_or_delete(operation.type) || !operation.carried_reads.empty()) &&
       operation.type != OperationType::kRemoveExpired;
-  if (has_work_limit && operation.cluster_version >= ClusterVersion::k1_1) {
+  if (has_work_limit) {
     budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
     budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
   }
@@ -768,20 +768,18 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     if (!executed) return executed.error();
     const std::string_view command_reply =
         std::string_view(reply).substr(reply_size_before_command);
-    const bool is_version_1_0 = context.keyspace.cluster_version() == ClusterVersion::k1_0;
     if (!command_reply.starts_with('-') ||
-        (!is_version_1_0 && command_reply.size() > kMaxShortErrorBytes))
+        command_reply.size() > kMaxShortErrorBytes)
       reply_bytes += command_reply.size();
     const std::uint64_t value_count = count_resp_values(command_reply);
     (void)context.keyspace.rows().try_charge_work(kWorkUnitsPerReplyValue * value_count);
     reply_value_count += value_count;
-    if (!is_version_1_0 && (reply_bytes > max_reply_bytes ||
-                            reply_value_count > max_reply_value_count(max_reply_bytes)))
+    if (reply_bytes > max_reply_bytes || reply_value_count > max_reply_value_count(max_reply_bytes))
       context.keyspace.mark_limit_exceeded(Outcome::kReplyTooLarge);
     const bool is_over_limit =
         context.keyspace.has_exceeded_limit() || context.keyspace.is_over_budget();
     if (!is_over_limit &&
-        reply_bytes + context.keyspace.charged_memory_bytes() <= max_transaction_memory_bytes)
+        reply_bytes + context.keyspace.written_bytes() <= max_transaction_memory_bytes)
       continue;
     if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     return Outcome{.kind = Outcome::Kind::kLimitExceeded,
@@ -894,8 +892,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_acl_user_change(const Operati
   if (!is_valid_user_change(operation.arguments)) return Error{"a change of users is damaged"};
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   resp::Writer reply(outcome.reply, resp::Protocol::kResp3);
-  if (apply_user_change(keyspace.rows(), operation.arguments, user_change_queue_, reply,
-                        keyspace.cluster_version()))
+  if (apply_user_change(keyspace.rows(), operation.arguments, user_change_queue_, reply))
     return outcome;
   return Error{"the users can't be read"};
 }

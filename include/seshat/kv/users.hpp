@@ -563,7 +563,7 @@ inline void drop_repeated_selectors(acl::User& user) {
 
 // Applies ACL SETUSER and writes its reply. Returns false if the stored users can't be read.
 inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
-                     UserChangeQueue& change_queue, resp::Writer& reply, ClusterVersion version) {
+                     UserChangeQueue& change_queue, resp::Writer& reply) {
   const std::string_view name = arguments[1];
   UserRows rows(batch);
   const std::optional<std::string> row = rows.get(user_row_key(name));
@@ -581,7 +581,7 @@ inline bool set_user(Batch& batch, std::span<const std::string_view> arguments,
     reply.error("ERR the name of a user may have " + std::to_string(kMaxUserNameBytes) + " bytes");
     return true;
   }
-  if (version >= ClusterVersion::k1_1) drop_repeated_selectors(*user);
+  drop_repeated_selectors(*user);
   const std::string rules = join_strings(acl::rules_of(*user), "\n");
   if (rules.size() > kMaxUserRulesBytes) {
     reply.error("ERR the rules of a user may have " + std::to_string(kMaxUserRulesBytes) +
@@ -633,13 +633,11 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
 }
 
 // Applies the log entry of ACL SETUSER or ACL DELUSER, and appends the reply. `arguments` is
-// {"set", name, rule...} or {"delete", name...}. From cluster version 1.2 on, it may also be
-// {kKeyEventSettingName, letters}. Returns false if a row could not be read; the caller must then
+// {"set", name, rule...}, {"delete", name...} or {kKeyEventSettingName, letters}. Returns false if a row could not be read; the caller must then
 // discard `batch`.
 [[nodiscard]] inline bool apply_user_change(Batch& batch,
                                             std::span<const std::string_view> arguments,
-                                            UserChangeQueue& change_queue, resp::Writer& reply,
-                                            ClusterVersion version) {
+                                            UserChangeQueue& change_queue, resp::Writer& reply) {
   namespace detail = user_store_detail;
   if (arguments[0] == kKeyEventSettingName) {
     batch.put(detail::key_event_setting_row_key(), arguments[1]);
@@ -648,7 +646,7 @@ inline bool delete_users(Batch& batch, std::span<const std::string_view> names,
     return true;
   }
   return arguments[0] == "set"
-             ? detail::set_user(batch, arguments, change_queue, reply, version)
+             ? detail::set_user(batch, arguments, change_queue, reply)
              : detail::delete_users(batch, arguments.subspan(1), change_queue, reply);
 }
 

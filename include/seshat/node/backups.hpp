@@ -83,7 +83,6 @@ class BackupRecordReader {
     if (state->is_replica_dropped) return Error{"ERR a replica was just moved away; try again"};
     last_write_time_ms_ = state->time_ms;
     databases_ = state->databases;
-    cluster_version_ = state->cluster_version;
     if (!read_ownership(*snapshot_, key_ownership_)) return Error{"ERR storage failure"};
     backup::BackupInfo info;
     info.last_included_index = state->applied_index.value;
@@ -214,10 +213,10 @@ class BackupRecordReader {
     return stored_string.read_status() == Lookup::kFound;
   }
   // Appends only the stored pages of a paged string. Returns false, and appends nothing, if they
-  // make up half of the string, can't be read, or may have to be restored by release 1.1.
+  // make up half of the string, or can't be read.
   [[nodiscard]] bool try_append_sparse_record(backup::Record record, std::string& records) const {
     const auto header = collections::decode_tree_header(record.value);
-    if (!header || cluster_version_ < ClusterVersion::k1_2) return false;
+    if (!header) return false;
     const std::uint64_t max_bytes = header->root.count / 2;
     const std::string prefix = row_key_prefix(collections::kPageRowPrefix, header->id);
     std::string value;
@@ -290,7 +289,6 @@ class BackupRecordReader {
   ChangedUsers unsent_acl_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;
   DatabaseStates databases_;
-  ClusterVersion cluster_version_ = ClusterVersion::k1_0;
   // The shard's record of which keys it owns. The backup skips all other keys.
   Ownership key_ownership_;
   std::size_t next_function_library_index_ = 0;

@@ -44,8 +44,7 @@ class MoveFinisher final : public MoveTask {
         is_fallback_(is_fallback) {
     if (is_fallback) pause_for_ms(1'000);
     if (finish_step_.is_move_committed) std::swap(shards_to_notify_[0], shards_to_notify_[1]);
-    if (store_.cluster_version() >= ClusterVersion::k1_1)
-      finish_step_.target_shard = shard_map.move->to;
+    finish_step_.target_shard = shard_map.move->to;
   }
 
   [[nodiscard]] bool is_done() const { return shards_to_notify_.empty(); }

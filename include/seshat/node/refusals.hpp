@@ -75,7 +75,7 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kReplyTooLarge:
       return "ERR the leader's reply is too large to be forwarded; the command was executed";
     case Refusal::kRequestTooLarge:
-      return "ERR request too large for another node: it needs the cluster version 1.1, and more "
+      return "ERR request too large for another node: it needs more "
              "limits.max_memory_per_write_mb on all nodes; nothing was done";
     case Refusal::kPaused:
       return format_error(ErrorCode::kTryAgain,

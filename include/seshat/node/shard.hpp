@@ -370,7 +370,6 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
   // Only the leader sets the timestamp. On a follower, propose() refuses the operation.
   if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
-  if (operation.cluster_version < ClusterVersion::k1_2) operation.extra_database_count = 0;
   const Index index = replica_->propose(codec::encode(operation), waiter);
   if (operation.step_budget == StepBudget::kSmall && has_scripts(operation.type))
     last_script_attempt_index_ = index;

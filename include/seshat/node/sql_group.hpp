@@ -297,7 +297,6 @@ inline void SqlGroup::update_cluster_view(const raft::Configuration& configurati
   group_view_.is_disk_stalled = replica_ && raft().disk_stalled();
   group_view_.may_create_database = membership_record && !membership_record->has_restored_sql;
   if (membership_record) group_view_.recovery_id = membership_record->sql_recovery_id;
-  if (membership_record) group_view_.cluster_version = membership_record->cluster_version();
   if (environment_.clock.now_ms() >= leader_transfer_deadline_ms_)
     group_view_.transfer_target.reset();
 }

@@ -54,7 +54,7 @@ class WriteLimits {
     std::uint64_t& reply_limit_bytes = operation.max_transaction_size_bytes;
     if (reply_limit_bytes > base_reply_limit_bytes)
       reply_limit_bytes =
-          std::clamp(extended_size_limit_bytes(), base_reply_limit_bytes, reply_limit_bytes);
+          std::clamp(lowest_memory_limit_bytes(), base_reply_limit_bytes, reply_limit_bytes);
 
     using enum OperationType;
     const OperationType type = operation.type;
@@ -67,7 +67,7 @@ class WriteLimits {
     if (!is_client_write || request_memory_bytes <= base_request_limit_bytes) return true;
     const std::size_t argument_bytes =
         request_memory_bytes - operation.arguments.size() * sizeof(std::string);
-    if (argument_bytes <= extended_size_limit_bytes()) return true;
+    if (argument_bytes <= lowest_memory_limit_bytes()) return true;
     if (!is_transaction) return argument_bytes <= base_request_limit_bytes;
     return argument_bytes + 4 * operation.arguments.size() <= max_operation_size_bytes() &&
            kv::is_proposable(operation, {kUnlimitedSize, kUnlimitedSize, base_request_limit_bytes,
@@ -80,26 +80,11 @@ class WriteLimits {
   void attach_resource_limits(Operation& operation) const {
     if (is_set_or_delete(operation.type) && operation.carried_reads.empty()) return;
     const std::uint64_t cpu_limit_steps = configured_limits_.max_steps_per_write;
-    // Release 1.0 relies on the CPU limit to bound a write's memory use. So a very high CPU limit
-    // is unsafe at cluster version 1.0, and is replaced by the default (encoded as 0).
-    const bool is_cpu_limit_too_high =
-        cluster_version() == ClusterVersion::k1_0 && cpu_limit_steps > 5'000'000'000;
-    operation.max_steps = cpu_limit_steps == Operation::kDefaultMaxSteps || is_cpu_limit_too_high
-                              ? 0
-                              : cpu_limit_steps;
-    if (!has_scripts(operation.type) && cluster_version() == ClusterVersion::k1_0) return;
+    operation.max_steps = cpu_limit_steps == Operation::kDefaultMaxSteps ? 0 : cpu_limit_steps;
     operation.max_memory_bytes = lowest_memory_limit_bytes();
   }
 
  private:
-  [[nodiscard]] ClusterVersion cluster_version() const {
-    return local_member_.membership().cluster_version();
-  }
-  // Returns the higher size limit for requests and replies that cluster versions after 1.0 allow.
-  // Returns 0 at cluster version 1.0.
-  [[nodiscard]] std::uint64_t extended_size_limit_bytes() const {
-    return cluster_version() == ClusterVersion::k1_0 ? 0 : lowest_memory_limit_bytes();
-  }
   // Returns the lowest per-write memory limit of all nodes. Skips nodes that have not reported one.
   [[nodiscard]] std::uint64_t lowest_memory_limit_bytes() const {
     std::uint64_t limit_bytes = local_memory_limit_bytes();

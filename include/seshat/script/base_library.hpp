@@ -198,7 +198,7 @@ inline int push_load_result(lua_State* lua, int status) {
 
 inline int load_string(lua_State* lua) {
   const std::string_view text = string_argument(lua, 1);
-  charge_scan_since_v1_1(lua, text.size());
+  charge_scan(lua, text.size());
   return push_load_result(lua, compile_chunk(lua, text, luaL_optstring(lua, 2, text.data())));
 }
 
@@ -217,7 +217,7 @@ inline int load_from_function(lua_State* lua) {
     source.append(piece);
     lua_pop(lua, 1);
   }
-  charge_scan_since_v1_1(lua, source.bytes().size());
+  charge_scan(lua, source.bytes().size());
   return push_load_result(lua, compile_chunk(lua, source.bytes(), chunk_name));
 }
 

@@ -91,10 +91,6 @@ class Interpreter {
   // function may be called.
   [[nodiscard]] std::string_view init_error() const { return init_error_; }
 
-  // Makes all later calls follow the rules of this cluster version. The default is the newest
-  // version.
-  void set_cluster_version(ClusterVersion version) { runtime_.cluster_version = version; }
-
   // Runs a script and appends its reply, which may be an error. If the script is stopped, returns
   // the reason and appends nothing.
   [[nodiscard]] StopReason run(const ScriptCall& script, const Limits& limits, ScriptHost& host,
@@ -148,10 +144,8 @@ class Interpreter {
 
   // Returns the key of `script` in the cache of compiled scripts. A script and a library get
   // different keys, even if they have the same body.
-  [[nodiscard]] std::string cache_key(const ScriptCall& script) const {
-    return std::string{static_cast<char>(runtime_.cluster_version),
-                       script.function_name ? 'l' : 's'}
-        .append(script.sha1);
+  [[nodiscard]] static std::string cache_key(const ScriptCall& script) {
+    return std::string(1, script.function_name ? 'l' : 's').append(script.sha1);
   }
   // Returns how many steps of the initial `step_budget` have been used.
   [[nodiscard]] std::uint64_t steps_used(std::int64_t step_budget) const {
@@ -197,9 +191,9 @@ class Interpreter {
   lua_State* lua_ = nullptr;
   // Why the interpreter can't run scripts; empty if it can.
   std::string_view init_error_;
-  // For each cluster version, an image of Lua's memory before any script is compiled. The Lua state
-  // has the same address, lua_, in every image.
-  std::array<Arena::Image, static_cast<std::size_t>(ClusterVersion::kNewest) + 1> initial_images_;
+  // An image of Lua's memory before any script is compiled. The Lua state has the same address,
+  // lua_, in every image.
+  Arena::Image initial_image_;
   std::map<std::string, CachedScript, std::less<>> script_cache_;
   std::size_t script_cache_bytes_ = 0;
   // The size limit of the script cache. run() derives it from Limits::max_memory_bytes.
@@ -313,7 +307,7 @@ inline int open_libraries(lua_State* lua) {
   open_json_library(lua);
   open_msgpack_library(lua);
   open_redis_library(lua);
-  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) open_os_library(lua);
+  open_os_library(lua);
   disable_weak_tables(lua);
   lua_pushvalue(lua, LUA_GLOBALSINDEX);
   lua_newtable(lua);
@@ -396,10 +390,7 @@ inline Interpreter::Interpreter() {
     return;
   }
   runtime_.instruction_hook = &instruction_count_hook;
-  for (std::size_t version = 0; version < initial_images_.size(); ++version) {
-    set_cluster_version(static_cast<ClusterVersion>(version));
-    initial_images_[version] = create_initial_image();
-  }
+  initial_image_ = create_initial_image();
   if (init_error_.empty() && !string_table::is_lua_string_table_replaced(lua_))
     init_error_ = "this program must link the static library of Lua, after Seshat";
 }
@@ -442,7 +433,7 @@ inline const Interpreter::CompiledCodeInfo* Interpreter::compile_or_restore(
     return &cached->second.code_info;
   }
   last_code_info_ = {};
-  runtime_.arena.restore(initial_images_[static_cast<std::size_t>(runtime_.cluster_version)]);
+  runtime_.arena.restore(initial_image_);
   runtime_.arena.set_limit_bytes(kMaxCompileMemoryBytes);
   bool succeeded =
       compile_body(script, must_finish_quickly ? kMaxQuickCompileSteps : kMaxCompileSteps, reply);

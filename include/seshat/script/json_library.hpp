@@ -261,7 +261,7 @@ class Decoder {
     charge_steps(lua_, 2);
     constexpr std::string_view kPunctuation = "{}[]:,";
     token_offset_ = std::min(input_.find_first_not_of(" \t\n\r", read_offset_), input_.size());
-    charge_scan_since_v1_1(lua_, token_offset_ - read_offset_);
+    charge_scan(lua_, token_offset_ - read_offset_);
     read_offset_ = token_offset_;
     const char c = char_at(read_offset_);
     if (c == '\0') {
@@ -405,7 +405,7 @@ class Decoder {
     if (unread_text.starts_with('-')) return set_error_token("invalid number");
     // After "nan(", the parser may scan the rest of the text for ")".
     if (equals_ignoring_case(unread_text.substr(0, 4), "nan("))
-      charge_scan_since_v1_1(lua_, unread_text.size());
+      charge_scan(lua_, unread_text.size());
     double number = 0;
     const auto [parsed_end, error] = read_double(unread_text, number, is_hex);
     if (error == std::errc::invalid_argument) return set_error_token("invalid number");

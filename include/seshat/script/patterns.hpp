@@ -34,8 +34,7 @@ class PatternMatcher {
   // special meaning. To anchor a pattern, the caller removes the `^` and tries only one position.
   PatternMatcher(lua_State* lua, std::string_view subject, std::string_view pattern)
       : lua_(lua), subject_(subject), pattern_(pattern.substr(0, pattern.find('\0'))) {
-    if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
-      charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
+    charge_steps(lua, pattern_.size() / kBytesCopiedPerStep);
   }
 
   // Returns the end of the match that begins at `subject_offset`, or kNoMatch if there is none.

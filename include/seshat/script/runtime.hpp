@@ -39,7 +39,6 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/format/cluster_version.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script/arena.hpp"
 #include "seshat/script/library_function.hpp"
@@ -281,8 +280,6 @@ class Runtime {
   }
 
   Arena arena;
-  // The cluster version whose rules the script follows.
-  ClusterVersion cluster_version = ClusterVersion::kNewest;
   ScriptHost* host = nullptr;  // runs redis.call(); null while a library is being loaded
   // The functions registered by redis.register_function(). Null unless a library is being loaded.
   std::vector<LibraryFunction>* registered_functions = nullptr;
@@ -359,11 +356,9 @@ inline void charge_steps(lua_State* lua, std::uint64_t steps) {
     stop_script(lua, StopReason::kStepLimit);
 }
 
-// Charges for a scan over `char_count` characters that release 1.0 did not charge for. Does nothing
-// until the cluster's version is 1.1.
-inline void charge_scan_since_v1_1(lua_State* lua, std::size_t char_count) {
-  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1)
-    charge_steps(lua, char_count / kCharsScannedPerStep);
+// Charges for a scan over `char_count` characters.
+inline void charge_scan(lua_State* lua, std::size_t char_count) {
+  charge_steps(lua, char_count / kCharsScannedPerStep);
 }
 
 // Keeps a script from evading its limits with pcall(). If the script was stopped, raises the error

@@ -7,8 +7,7 @@
 //
 // Lua's hash function is not configurable. Instead, three functions below define the same symbols
 // as Lua's lstring.c, so the linker omits that module. This technique works only with Lua's static
-// library. Lua's original hash is still used for log entries of cluster version 1.0, and for Lua
-// states that do not belong to Seshat.
+// library. Lua's original hash is still used for Lua states that do not belong to Seshat.
 //
 // Threads: only the thread that runs the interpreter.
 #ifndef SESHAT_SCRIPT_STRING_TABLE_HPP
@@ -50,9 +49,9 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 
 // Returns the hash of a string. Changing the algorithm requires a new cluster version. Otherwise,
 // old and new nodes would iterate over a Lua table in different orders.
-[[nodiscard]] inline std::uint32_t hash_of(std::string_view text, ClusterVersion version) {
+[[nodiscard]] inline std::uint32_t hash_of(std::string_view text, bool is_seshat_interpreter) {
   const std::size_t stride = text.size() / 32 + 1;  // distance between the bytes that Lua hashes
-  if (stride > 1 && version >= ClusterVersion::k1_1)
+  if (stride > 1 && is_seshat_interpreter)
     return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());
   for (; text.size() >= stride; text.remove_suffix(stride))
@@ -106,9 +105,7 @@ template <class Object>
   const bool is_seshat_interpreter = global_state.allocate == &Runtime::allocate;
   Runtime* const runtime =
       is_seshat_interpreter ? static_cast<Runtime*>(global_state.allocator_user_data) : nullptr;
-  const ClusterVersion version =
-      is_seshat_interpreter ? runtime->cluster_version : ClusterVersion::k1_0;
-  const std::uint32_t hash = hash_of(wanted_text, version);
+  const std::uint32_t hash = hash_of(wanted_text, is_seshat_interpreter);
   for (vm::String* interned = bucket_head(global_state, hash); interned != nullptr;
        interned = interned->next) {
     if (interned->hash != hash ||
@@ -119,7 +116,7 @@ template <class Object>
     if (is_awaiting_sweep) interned->gc_mark_bits ^= kGcWhiteBits;
     // The string already exists. Charge the lookup to the script's work limit. If the limit is
     // exceeded, the instruction hook stops the script later.
-    if (version >= ClusterVersion::k1_1)
+    if (is_seshat_interpreter)
       (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
     return interned;
   }
@@ -143,14 +140,14 @@ template <class Object>
 }
 
 // Returns whether this file's string table functions have replaced those of the Lua library. `lua`
-// must be an interpreter for a cluster version above 1.0.
+// must be one of Seshat's interpreters.
 [[nodiscard]] inline bool is_lua_string_table_replaced(lua_State* lua) {
   constexpr std::string_view kProbeText = "a text of which Lua would hash only a part";
   lua_pushlstring(lua, kProbeText.data(), kProbeText.size());
   const std::uint32_t hash =
       reinterpret_cast<const vm::String*>(vm::stack_value_at(lua, -1).object)->hash;
   lua_pop(lua, 1);
-  return hash == hash_of(kProbeText, ClusterVersion::k1_1);
+  return hash == hash_of(kProbeText, true);
 }
 
 }  // namespace seshat::script::string_table

@@ -41,7 +41,7 @@ class FormatParser {
  public:
   FormatParser(lua_State* lua, std::string_view format_string)
       : lua_(lua), unread_format_(format_string.substr(0, format_string.find('\0'))) {
-    charge_scan_since_v1_1(lua, unread_format_.size());
+    charge_scan(lua, unread_format_.size());
   }
 
   // Reads the next format code, such as 'i'. `data_offset` is the current offset in the packed
@@ -203,7 +203,7 @@ inline std::size_t unpack_string(lua_State* lua, const FormatParser& format_pars
   if (format_parser.format_code() == 's') {
     size = unread_data.find('\0');
     if (size == unread_data.npos) {
-      charge_scan_since_v1_1(lua, unread_data.size());
+      charge_scan(lua, unread_data.size());
       raise_error(lua, "unfinished string in data");
     }
     push_string(lua, unread_data.substr(0, size));

@@ -49,10 +49,8 @@ namespace seshat::script {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
-  if (Runtime::from_lua_state(lua).cluster_version >= ClusterVersion::k1_1) {
-    if (const std::size_t parsed_length = hex_inf_or_nan_length(text); parsed_length != 0)
-      return kBaseParseSteps + parsed_length;
-  }
+  if (const std::size_t parsed_length = hex_inf_or_nan_length(text); parsed_length != 0)
+    return kBaseParseSteps + parsed_length;
   const bool is_hexadecimal = text[0] != '\0' && (text[1] == 'x' || text[1] == 'X');
   const std::size_t numeric_prefix_length =
       std::strspn(text, is_hexadecimal ? "0123456789abcdefABCDEFxX.+- \t\n\v\f\r"
@@ -97,8 +95,6 @@ namespace seshat::script {
         steps += steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + i));
       return steps;
     case vm::kGenericForLoop:
-      if (Runtime::from_lua_state(lua).cluster_version < ClusterVersion::k1_1)
-        return kStepsPerIteratorCall;
       // The iterator may be a library function that parses its two arguments as numbers.
       return kStepsPerIteratorCall +
              steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 1)) +

@@ -467,8 +467,7 @@ class InFlightRequests {
   [[nodiscard]] bool can_share_entry(std::size_t size_bytes, std::size_t max_size_bytes) const {
     return size_bytes <= max_size_bytes &&
            estimated_value_bytes() <= carried_reads::kMaxReplyBytes &&
-           host.limits().max_request_size_bytes >= carried_reads::kMaxTotalReplyBytes &&
-           host.store().cluster_version() >= ClusterVersion::k1_2;
+           host.limits().max_request_size_bytes >= carried_reads::kMaxTotalReplyBytes;
   }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/access_state.hpp).
@@ -817,8 +816,8 @@ inline void InFlightRequests::retry_oldest_request() {
   order.retry_alone(*request);
 }
 
-// A leader of release 1.1 may refuse one write and accept the next. So may any leader that has
-// dropped a frame. A retry would then change the order.
+// A leader that has dropped a frame may refuse one write and accept the next. A retry would then
+// change the order.
 inline Request* InFlightRequests::find_overtaken_request() const {
   std::map<GroupId, const Request*> last_executed_writes;
   (void)replies.find_first([&](const Request& other) {

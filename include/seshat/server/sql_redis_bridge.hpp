@@ -297,7 +297,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   // Whether Redis clients are subject to access control.
   std::atomic<AclStatus> acl_status_{AclStatus::kUnknown};
   std::atomic<bool> all_nodes_have_lua_{false};
-  std::atomic<ClusterVersion> cluster_version_{ClusterVersion::k1_0};
+  std::atomic<ClusterVersion> cluster_version_{ClusterVersion::kPrevious};
 };
 
 }  // namespace seshat

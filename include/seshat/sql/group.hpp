@@ -43,7 +43,6 @@ struct RaftGroupView {
   bool may_create_database = false;  // as leader, this node may create the initial database
   // Id of the last `seshat recover`, or 0 if there was none; nullopt if unknown.
   std::optional<std::uint64_t> recovery_id;
-  ClusterVersion cluster_version = ClusterVersion::k1_1;
 
   // Returns the id of the database's history. The id changes with each restore or recovery. WAL
   // positions and transaction ids are unique only within one history.

@@ -188,8 +188,7 @@ class StoreDatabase {
            buffer_manager.memory_usage() + batch_bytes > 2 * buffer_manager.buffer_size();
   }
   // Makes RocksDB write large values to blob files of at most about `file_bytes`, until the
-  // database is closed. Release 1.1 can't free their space. Blocks on the disk. Any thread may call
-  // it.
+  // database is closed. Blocks on the disk. Any thread may call it.
   [[nodiscard]] rocksdb::Status enable_blob_files(rocksdb::ColumnFamilyHandle& column_family,
                                                   std::uint64_t file_bytes) {
     return set_options(column_family, {{"enable_blob_files", "true"},

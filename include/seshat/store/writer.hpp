@@ -185,8 +185,7 @@ class WriteBehindFlusher {
   void flush_batch_and_notify(StoreDatabase& database, StoreGroup& group,
                               const std::shared_ptr<const DataGeneration>& generation,
                               const WriteBehindBuffer::FrozenChanges& frozen_changes);
-  // Enables blob files if a shard is about to write a large row, and the cluster version is at
-  // least 1.2.
+  // Enables blob files if a shard is about to write a large row.
   [[nodiscard]] static rocksdb::Status enable_blob_files_if_needed(StoreDatabase& database,
                                                                    StoreGroup& group,
                                                                    const DataGeneration& generation,
@@ -197,12 +196,9 @@ class WriteBehindFlusher {
     const auto is_large = [](const RowTable::Row& row) {
       return row.value().size() >= store_detail::kMinBlobBytes;
     };
-    const RowTable::Row* state_row = rows.find(kAppliedStateRowKey);
     if (group.kind != GroupKind::kData || group.enabled_blob_files == wanted ||
-        state_row == nullptr || std::ranges::none_of(rows, is_large))
+        std::ranges::none_of(rows, is_large))
       return {};
-    const Result<AppliedState> state = codec::decode_applied_state(state_row->value());
-    if (!state || state->cluster_version < ClusterVersion::k1_2) return {};
     group.enabled_blob_files = wanted;
     return database.enable_blob_files(generation.column_family(), wanted.second);
   }

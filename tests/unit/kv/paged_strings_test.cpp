@@ -213,9 +213,9 @@ TEST_CASE("new zeros without a row count against the budget of a write", "[strin
   std::string reply;
   for (const char* line : {"SETBIT a 400000 1", "SETBIT a 400001 1"})
     REQUIRE(kv::apply_command({keys, tests::split(line), 65'536, reply}));
-  CHECK((keys.charged_memory_bytes() > 50'000 && keys.charged_memory_bytes() < 51'000));
+  CHECK((keys.written_bytes() > 50'000 && keys.written_bytes() < 51'000));
   REQUIRE(kv::apply_command({keys, tests::split("COPY a b"), 65'536, reply}));
-  CHECK(keys.charged_memory_bytes() > 100'000);
+  CHECK(keys.written_bytes() > 100'000);
 }
 
 }  // namespace seshat::paged_strings_test

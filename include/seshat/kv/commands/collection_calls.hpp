@@ -91,14 +91,13 @@ class CollectionReader {
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
   template <ValueType kType>
   [[nodiscard]] CollectionOf<kType>* open(std::string_view key);
-  [[nodiscard]] ClusterVersion cluster_version() const { return call_.cluster_version; }
   // Returns the type of `key`, or nullopt if the key is absent or unreadable.
   [[nodiscard]] std::optional<ValueType> type_of(std::string_view key) {
     StoredValue value;
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     const bool is_found = lookup == Lookup::kFound;
-    if (read_status_ == Lookup::kFound && cluster_version() >= ClusterVersion::k1_1)
+    if (read_status_ == Lookup::kFound)
       track_key_for_validation(
           {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
     return is_found ? std::optional(value.type) : std::nullopt;
@@ -172,7 +171,7 @@ class CollectionReader {
   // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
   // and then opens the key. If both lookups saw the same state, one check is enough.
   void track_key_for_validation(OpenedKey opened) {
-    if (cluster_version() >= ClusterVersion::k1_1 && !opened_keys_.empty()) {
+    if (!opened_keys_.empty()) {
       const OpenedKey& last_opened = opened_keys_.back();
       if (last_opened.collection_keepalive == nullptr && last_opened.key == opened.key &&
           last_opened.mod_index == opened.mod_index)
@@ -198,7 +197,7 @@ class CollectionReader {
             ? 0
             : std::max(expiry_check_times.applied_time_ms, value.written_at_ms);
     auto hash = std::make_shared<Hash>(call_.rows, value.data, now_ms);
-    if (call_.cluster_version >= ClusterVersion::k1_1) hash->enable_live_field_search();
+    hash->enable_live_field_search();
     const bool may_have_expired_fields =
         !expiry_check_times.is_applied_time_fresh &&
         field_expiry_times(value).first_expiry_ms <= expiry_check_times.leader_time_ms;
@@ -304,7 +303,6 @@ class WritableCollection {
       encoded_collection = collection.encoded();
     }
     if (!verify_reads_or_mark_failed()) return;
-    call_.keyspace->add_copied_bytes(collection.bytes_read() + collection.bytes_written());
     if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keyspace->put(key_, encoded_collection, expires_at_ms_, kType);
     } else {
@@ -324,10 +322,6 @@ class WritableCollection {
     } else {
       contents_ = std::make_unique<Collection>(rows, encoded_collection,
                                                collections::element_order_of(kType), allocate_id);
-    }
-    if constexpr (kType == ValueType::kSortedSet) {
-      if (call_.keyspace->cluster_version() >= ClusterVersion::k1_1)
-        contents_->enable_erase_memory_limit();
     }
   }
   // Returns whether all reads of the collection have succeeded. If not, marks the log entry as
@@ -516,7 +510,6 @@ bool read_collections_during_write(WriteCall& call, Read read) {
   const std::size_t reply_start_offset = call.reply.size();
   read(in);
   const Lookup lookup = in.finish_and_validate();
-  call.keyspace->add_copied_bytes(scratch.read_bytes);
   if (!in.is_within_memory_limit()) call.keyspace->rows().mark_over_budget();
   if (lookup != Lookup::kFound || !in.is_within_memory_limit()) {
     call.keyspace->mark_read_failed();

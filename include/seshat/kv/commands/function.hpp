@@ -122,7 +122,6 @@ inline std::optional<CompiledLibrary> compile_library(WriteCall& call, std::stri
   if (call.is_validation_only() || !script_commands::try_begin_compile(*call.keyspace))
     return std::nullopt;
   const std::string sha1 = *sha1_from_hex(sha1_hex(code));
-  lua.set_cluster_version(call.keyspace->cluster_version());
   const script::Interpreter::CompiledCodeInfo* const loaded_library =
       lua.load_library(sha1, header.body, call.reply);
   (void)call.keyspace->rows().try_charge_work(code.size() * script_commands::kWorkPerHashedByte +
@@ -201,7 +200,7 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
     // Even empty strings take memory.
     decoded_bytes += sizeof(std::string) + library_sources.back().size();
   }
-  (void)call.try_charge_work_since_version(ClusterVersion::k1_1, input->used_work_units());
+  (void)call.try_charge_work(input->used_work_units());
   if (input->used_work_units() > max_work_units) return std::nullopt;
   if (has_only_libraries && input->is_valid() && input->reached_end()) return library_sources;
   call.reply.error(has_only_libraries ? "ERR Bad data format" : "ERR given type is not a function");

@@ -67,7 +67,7 @@ inline std::string validate_or_run_batch(WriteCall& call,
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).
     constexpr std::uint64_t kMaxBatchMemoryBytes = 512 << 20;
-    if (call.keyspace->charged_memory_bytes() >
+    if (call.keyspace->written_bytes() >
         kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
       call.keyspace->rows().mark_over_budget();
     if (!reply.starts_with('-')) continue;
@@ -148,7 +148,7 @@ inline constexpr auto kImportSubcommands = with_default_docs_group("server", std
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .syntax = "slot expected-mark next-mark database [(command: db count word ...) ...]",
-     .access_scope = AccessScope::kSlot, .min_cluster_version = ClusterVersion::k1_1},
+     .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3,
      .flags = kImportCommandFlags, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",

@@ -132,7 +132,7 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool compiled_ok = thread_local_interpreter(call.keyspace->cluster_version())
+  const bool compiled_ok = thread_local_interpreter()
                                .compile({sha1, shebang.source_after_shebang}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
@@ -250,7 +250,7 @@ inline Lookup script_exists(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// SCRIPT KILL before the cluster version 1.2. See server/requests/script_kill.hpp.
+// Marks SCRIPT KILL as a read in the table. server/requests/script_kill.hpp executes it.
 inline Lookup script_kill(const ReadCall& /*call*/, resp::Writer& reply) {
   reply.error("NOTBUSY No scripts in execution right now.");
   return Lookup::kFound;

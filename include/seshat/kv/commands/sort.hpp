@@ -125,9 +125,8 @@ inline std::vector<std::string> read_elements_to_sort(CollectionReader& reader,
   Collection* collection =
       is_set ? reader.open<ValueType::kSet>(key) : reader.open<ValueType::kList>(key);
   if (collection == nullptr) return elements;
-  const bool reads_in_reverse = is_descending && reader.cluster_version() >= ClusterVersion::k1_1;
   collection->visit(
-      0, collection->size(), reads_in_reverse ? Direction::kBackward : Direction::kForward,
+      0, collection->size(), is_descending ? Direction::kBackward : Direction::kForward,
       [&](const Element& element) {
         elements.emplace_back(is_set ? element.key : element.value);
         return reader.charge_buffered_element(elements.back().size() + 2 * kElementOverheadBytes);

@@ -302,10 +302,8 @@ class TrimOptionsParser {
       ++arg_index;
     } else {
       const std::string_view id_text = args[arg_index];
-      // Version 1.0 accepts a malformed id such as `5-3-*`. All replicas must behave alike, so
-      // reject such ids only after the whole cluster has been upgraded to 1.1.
-      const bool rejects_malformed_id =
-          !call.is_validation_only() && call.keyspace->cluster_version() >= ClusterVersion::k1_1;
+      // A malformed id such as `5-3-*` is refused when the entry is applied.
+      const bool rejects_malformed_id = !call.is_validation_only();
       xadd_arguments.has_explicit_sequence =
           !id_text.ends_with("-*") ||
           (rejects_malformed_id && std::ranges::count(id_text, '-') > 1);

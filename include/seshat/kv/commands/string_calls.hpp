@@ -149,11 +149,8 @@ class WritableString {
       return;
     }
     expires_at_ms_ = value.expires_at_ms;
-    collections::Collection::IdAllocator collection_id_allocator;
-    if (keyspace_.cluster_version() >= ClusterVersion::k1_1)
-      collection_id_allocator = [this] { return keyspace_.new_collection_id(key_); };
     string_.emplace(keyspace_.rows(), value.data, value.type == ValueType::kPagedString,
-                    std::move(collection_id_allocator));
+                    [this] { return keyspace_.new_collection_id(key_); });
     original_size_bytes_ = string_->size();
   }
   // Makes the log entry fail if a page could not be read, even if the command changed nothing.

@@ -88,7 +88,7 @@ class MoveStepApplier {
     // Do not complete the move while this shard has prepared a FLUSHALL but not yet run it. The
     // source shard may have flushed already and then accepted new keys. Those keys have been copied
     // here, and the pending flush would wrongly delete them.
-    if (step.kind == Kind::kComplete && applied_state_.cluster_version >= ClusterVersion::k1_1 &&
+    if (step.kind == Kind::kComplete &&
         access_state_writer_->is_locked({read_write_set_of(ownership_.keys).keys}))
       return Outcome::Kind::kRetry;
     ownership_.last_step_sequence = step.sequence;
@@ -233,8 +233,7 @@ class MoveStepApplier {
       ownership_.move_number = step.move_number;
       ownership_.moved_key_counts.clear();
     }
-    if (step.move_number > ownership_.move_number && !ownership_.has_undecided_move() &&
-        applied_state_.cluster_version >= ClusterVersion::k1_1)
+    if (step.move_number > ownership_.move_number && !ownership_.has_undecided_move())
       return {.kind = Outcome::Kind::kReply, .detail = UnownedRowsState::kPurging};
     if (step.move_number != ownership_.move_number) return {kStepRefused};
     if (ownership_.has_undecided_move()) {

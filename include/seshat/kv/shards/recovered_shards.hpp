@@ -403,8 +403,7 @@ inline Result<void> ShardReconciler::rewrite_ownership(
       KeySet::from_bitset(shard.stored_slots_and_databases & ~shard.assigned_slots_and_databases)
           .slots;
   if (!ownership.keys.empty()) ownership.role = Role::kPurging;
-  if (state.cluster_version >= ClusterVersion::k1_1)
-    ownership.ever_received_keys = KeySet::from_bitset(shard.assigned_slots_and_databases);
+  ownership.ever_received_keys = KeySet::from_bitset(shard.assigned_slots_and_databases);
   shard.rows.put(kOwnershipRowKey, protobuf::encode<proto::Ownership>(ownership));
   move_plans::set_shard_keys(
       shard_map_, id, KeySet::from_bitset(shard.assigned_slots_and_databases), shard_map_.epoch);

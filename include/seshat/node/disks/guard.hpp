@@ -242,7 +242,7 @@ class DiskGuard {
     // A new leader does not know the match index yet.
     const Index last_index = peer.match_index != Index{} ? peer.match_index : group->commit_index;
     return {node.disk_low,
-            std::max(node.free_disk_bytes, node.disk_bytes_for_moves),  // 1.1 has only the latter
+            node.free_disk_bytes,
             node.disk_reserve_bytes,
             group->data_size_bytes,
             backlog_bytes(replica, last_index),

@@ -166,7 +166,7 @@ class BackupSession {
           on_done();
         });
   }
-  // Ends this connection's backup. From cluster version 1.1 on, the cluster also records when the
+  // Ends this connection's backup. The cluster also records when the
   // backup was taken.
   void record_completed_backup(QueuedReply& reply, const DoneCallback& on_done) {
     const auto reply_and_finish = [&reply, on_done](const CallReply& response) {
@@ -177,8 +177,6 @@ class BackupSession {
     if (backup_taken_at_ms_ == 0)
       return reply_and_finish({CallStatus::kRefused, "this connection has begun no backup"});
     end_backup();
-    if (store_.cluster_version() < ClusterVersion::k1_1)
-      return reply_and_finish({CallStatus::kAccepted});
     store_.send_admin_request({.action = AdminAction::kRecordBackup,
                                .node = {},
                                .backup_taken_at_ms = backup_taken_at_ms_},

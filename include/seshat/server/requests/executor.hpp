@@ -106,7 +106,7 @@ class RequestExecutor {
   void execute(const Command& command, Args args) {
     Session& session = requests_.session;
     session.last_command_name = command.name;
-    if (command.min_cluster_version != ClusterVersion::k1_0 &&
+    if (command.min_cluster_version > ClusterVersion::kPrevious &&
         command.min_cluster_version > requests_.host.store().cluster_version())
       return send_refusal_reply(args, "-" + command_too_new_error(command) + "\r\n");
     if (session.should_queue(command)) return transaction_executor_.queue_command(command, args);
@@ -262,8 +262,7 @@ class RequestExecutor {
   }
 
   void run_read(const Command& command, Args args) {
-    if (command.has_flag(kAllowBusy) && command.name.ends_with("|kill") &&
-        requests_.host.store().cluster_version() >= ClusterVersion::k1_2)
+    if (command.has_flag(kAllowBusy) && command.name.ends_with("|kill"))
       return requests_.add<ScriptKillRequest>(&command, 0).begin();
     if (RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
                                                requests_.session.database))

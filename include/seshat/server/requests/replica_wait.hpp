@@ -111,8 +111,6 @@ class ReplicaWaitRequest final : public Request, private BlockedRequest {
       shard.awaited_index = std::min(shard.awaited_index, progress->acknowledged_index);
       shard.replica_count = progress->count_replicas_with(shard.awaited_index);
       shard.max_replica_count = progress->match_indexes.size();
-    } else if (requests.host.store().cluster_version() < ClusterVersion::k1_2) {
-      shard.max_replica_count = 0;  // an older leader refuses every query
     }
   }
   [[nodiscard]] bool has_enough_replicas(const AwaitedShard& shard) const {

@@ -192,7 +192,7 @@ class TransactionExecutor {
     // CLIENT REPLY is refused, because it would leave gaps in EXEC's reply.
     const bool is_client_reply_command = command.name == "client|reply";
     if (command.kind == CommandKind::kAdmin ||
-        !command.is_allowed_in_transaction(requests_.host.store().cluster_version()) ||
+        command.has_flag(kNoMulti) ||
         is_client_reply_command) {
       error_text = "ERR Command not allowed inside a transaction";
     } else if (command.has_flag(kDenyOom) && requests_.host.store().is_disk_full(
@@ -252,7 +252,7 @@ class TransactionExecutor {
       return watched.token.database == session.database;
     };
     if (std::ranges::all_of(transaction.watched_keys(), is_in_selected_database) &&
-        request.has_only_plain_reads() && can_try_as_read(*route))
+        request.has_only_plain_reads())
       request.expect_only_reads(read_executor_);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
@@ -286,18 +286,12 @@ class TransactionExecutor {
     request.route = route;
     request.script_tracking_epoch = requests_.script_tracking_epoch(command);
     request.set_script_id(script_id);
-    if (may_only_read && can_try_as_read(route)) request.expect_only_reads(read_executor_);
+    if (may_only_read) request.expect_only_reads(read_executor_);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
 
  private:
-  // A leader of release 1.1 would refuse the attempt as a remote read.
-  [[nodiscard]] bool can_try_as_read(const Route& route) const {
-    const ReplicatedStore& store = requests_.host.store();
-    return store.cluster_version() >= ClusterVersion::k1_2 ||
-           store.replica_generation(route.group) != 0;
-  }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
   [[nodiscard]] std::string find_permission_error(const TransactionQueue& transaction) const {
@@ -344,8 +338,7 @@ class TransactionExecutor {
       operation.permissions = requests_.acl_rules_text();
       operation.scope = route.scope;
       operation.is_monitored = requests_.host.control().monitor_feed.has_clients();
-      operation.tracks_read_keys = requests_.session.tracking.should_track_read_keys() &&
-                                   requests_.host.store().cluster_version() >= ClusterVersion::k1_1;
+      operation.tracks_read_keys = requests_.session.tracking.should_track_read_keys();
     }
     operation.arguments =
         encode_transaction(transaction.watched_keys(), commands, number_arg_storage);

@@ -237,8 +237,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     return !is_set_or_delete(operation.type) && !has_scripts(operation.type) &&
            TransactionQueue::command_size_bytes(operation.arguments) > kMaxRepeatedBytes &&
            operation.type != OperationType::kChangeAclUsers && route.multi_shard_mask == 0 &&
-           read_executor_ == nullptr && sub_request_receiver == nullptr &&
-           requests.host.store().cluster_version() >= ClusterVersion::k1_2;
+           read_executor_ == nullptr && sub_request_receiver == nullptr;
   }
   // Marks `operation`, so that the shard refuses this write if it has refused an earlier write from
   // the same connection.
@@ -247,8 +246,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     const bool has_shards = route.routing_epoch != 0 || !requests.routing.is_unsharded_cluster();
     // With one shard, only a lack of steps causes a refusal.
     const bool has_budgets = !(is_first_in_pipeline && is_set_or_delete(operation.type)) &&
-                             sub_request_receiver == nullptr &&
-                             requests.host.store().cluster_version() >= ClusterVersion::k1_2;
+                             sub_request_receiver == nullptr;
     operation.order_check_from_index = {};
     if (is_first_in_pipeline) {  // no earlier refusal can concern this pipeline
       Index& last_refused_index = requests.last_refused_write_by_shard[route.group];

@@ -73,9 +73,9 @@ namespace seshat::postgres {
   return Error{"a newer version of seshat has upgraded the schema: use that version"};
 }
 
-// Adjusts the database to this release. Call it before clients enter. With `needs_schema`, the
-// database gets Seshat's schema; otherwise it loses one that it does not use.
-[[nodiscard]] inline Result<void> upgrade_database(Connection& connection, bool needs_schema) {
+// Adjusts the database to this release. Call it before clients enter. A database from an older
+// backup loses Seshat's schema if it does not use it.
+[[nodiscard]] inline Result<void> upgrade_database(Connection& connection) {
   const Result<bool> has_it = has_schema(connection);
   const auto languages = has_it
                              ? connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'")
@@ -83,34 +83,29 @@ namespace seshat::postgres {
   if (!languages) return languages.error();
   if (languages->empty()) return {};  // the administrator has dropped it, and the schema with it
   std::string script = "SET LOCAL synchronous_commit = local; " + std::string(kAdjustPrivilegesSql);
-  if (!*has_it && needs_schema) script += kCreateSchemaSql;
-  if (*has_it || needs_schema) script += kHideTablesSql;
-  if (*has_it && !needs_schema) script += kDropUnusedSchemaSql;
+  if (*has_it) script.append(kHideTablesSql).append(kDropUnusedSchemaSql);
   return connection.execute(script);
 }
 
 // Upgrades the roles and template0. Their version is stored with COMMENT ON ROLE: 3 is that of
 // release 1.1, and 4 has no schema in template0.
 [[nodiscard]] inline Result<void> upgrade_roles_and_template0(const PostgresHome& home,
-                                                              Connection& control_connection,
-                                                              bool needs_schema) {
+                                                              Connection& control_connection) {
   const auto row = control_connection.query_row(
       "SELECT shobj_description('seshat_keys'::regrole, 'pg_authid'), (SELECT oid FROM pg_database "
       "WHERE datname = 'template0')",
       2);
   if (!row) return row.error();
   const std::uint64_t version = parse_uint_or_zero((*row)[0]);
-  const std::uint64_t wanted_version = needs_schema ? 3 : 4;
-  if (version == wanted_version || version > 4) return {};
+  if (version >= 4) return {};
   Result<void> result = control_connection.execute(version < 3 ? kCreateRolesSql : "");
   const auto connection =
       result ? open_database_by_oid(home, control_connection, parse_uint_or_zero((*row)[1]), {})
              : result.error();
   if (!connection || !*connection) return connection ? result : connection.error();
-  if (result = upgrade_database(**connection, needs_schema); !result) return result;
+  if (result = upgrade_database(**connection); !result) return result;
   return control_connection.execute(
-      "ALTER DATABASE template0 ALLOW_CONNECTIONS false; COMMENT ON ROLE seshat_keys IS '" +
-      std::to_string(wanted_version) + "'");
+      "ALTER DATABASE template0 ALLOW_CONNECTIONS false; COMMENT ON ROLE seshat_keys IS '4'");
 }
 
 // Creates Seshat's schema in the database `oid` if it is missing, and waits until this node's server has it.

@@ -68,7 +68,6 @@ class Outbox {
     // sql::RaftGroupView::database_history_id().
     std::string database_history_id;
     std::size_t max_workers;
-    bool needs_schema_everywhere;  // the cluster's version is below 1.2 (schema.hpp)
   };
   // One call of the SQL function seshat.at_commit().
   struct AtCommitCall {
@@ -387,7 +386,7 @@ inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
                             .major_version = environment_.database_identity.major_version});
   if (!connection || !*connection) return connection;
   const Result<void> upgraded =
-      should_upgrade ? upgrade_database(**connection, environment_.needs_schema_everywhere)
+      should_upgrade ? upgrade_database(**connection)
                      : Result<void>();
   const Result<bool> has_outbox = upgraded ? has_schema(**connection) : upgraded.error();
   if (!has_outbox)

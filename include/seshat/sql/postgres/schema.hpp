@@ -15,8 +15,7 @@
 // extension plpgsql. pg_dump omits the members of extensions, so a dump can be restored without
 // Seshat.
 //
-// A database gets the schema when a statement first names one of its functions. Release 1.1 expects
-// the schema everywhere, so all databases have it until the cluster's version is 1.2.
+// A database gets the schema when a statement first names one of its functions.
 #ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
 #define SESHAT_SQL_POSTGRES_SCHEMA_HPP
 
@@ -192,7 +191,7 @@ END $$;
 }
 
 // Idempotent script that moves the tables to information_schema, where schema tools do not look.
-// Views keep the old names, also for release 1.1. A prepared transaction could block the move, and
+// Views keep the old names. A prepared transaction could block the move, and
 // so postpones it. The trigger must also fire for a loader with session_replication_role = replica.
 inline constexpr std::string_view kHideTablesSql = R"sql(DO $$ DECLARE each name; BEGIN
   FOR each IN SELECT relname FROM pg_class WHERE relnamespace = to_regnamespace('seshat') AND relkind = 'r'

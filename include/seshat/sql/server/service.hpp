@@ -355,8 +355,7 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
     auto new_primary_services = PrimaryServices::start(
         {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
-         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers,
-         group_view.cluster_version < ClusterVersion::k1_2},
+         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
         clock_, environment_.config.sql.admin_password);
     if (!new_primary_services)
       supervisor.stop_postgres_for_restart(
