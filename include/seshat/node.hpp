@@ -336,7 +336,7 @@ inline Result<void> Node::initialize() {
           std::exchange(environment_.open_network, {})) {
     auto network = open_peer_port(
         {cluster_member_.id(), cluster_member_.peer_dial_addrs(),
-         write_limits_.max_operation_size_bytes(), cluster_member_.membership().cluster_version()},
+         write_limits_.max_operation_size_bytes()},
         inbox_);
     if (!network) return network.error();
     network_ = *std::move(network);

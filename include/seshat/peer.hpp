@@ -99,7 +99,6 @@ class GrpcNetwork final : public Network {
   // ---- See Network (peer/network.hpp) and its base classes
   void set_hello(Hello hello) override;
   void set_security(PeerSecurity security) override;
-  void set_cluster_version(ClusterVersion version) override { core_->cluster_version = version; }
   void set_peers(const std::map<NodeId, std::string>& peer_addrs) override;
   // Queues a Raft message. If the queue is full or the stream is down, the message is dropped and
   // counted.
@@ -570,7 +569,6 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
   options.self = settings.self;
   options.listen_addr = config.node.internal_addr;
   options.security = security;
-  options.cluster_version = settings.cluster_version;
   options.handshake_timeout_ms = config.limits.raft_rpc_timeout_secs * 1000;
   options.limits.max_configured_message_bytes = std::max<std::size_t>(
       options.limits.max_configured_message_bytes, settings.max_operation_size_bytes + (1U << 16));

@@ -459,27 +459,6 @@ class Doctor {
           replies[i] && replies[i]->status == CallStatus::kWrongCluster && !is_node_running_ &&
           !is_data_dir_access_denied_ && !local_node_.is_joining;
     }
-    if (!security.secrets.empty()) find_peers_of_release_1_1(peers, multi_node_call);
-  }
-
-  // A node of release 1.1 wants to be sent the secret, but anyone could ask for that. So this sends
-  // no secret, and recognizes such a node by its refusal.
-  void find_peers_of_release_1_1(std::vector<PeerProbeResult>& peers, MultiNodeCall call) const {
-    PeerSecurity without_secrets = settings_.credentials.peer_security;
-    without_secrets.secrets.clear();
-    call.request.cluster_id.clear();
-    call.addrs.clear();
-    for (const PeerProbeResult& peer : peers) {
-      if (!peer.error.empty()) call.addrs.push_back(peer.addr);
-    }
-    const std::vector<Result<CallReply>> replies = call_nodes(call, without_secrets);
-    auto reply = replies.begin();
-    for (PeerProbeResult& peer : peers) {
-      if (peer.error.empty()) continue;
-      peer.asks_for_secret =
-          !*reply && reply->error().text.find("sent no secret") != std::string::npos;
-      ++reply;
-    }
   }
 
   // Reads a peer's clock, and looks this node up in the peer's member list. Both requests use the

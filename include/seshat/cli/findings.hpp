@@ -253,7 +253,6 @@ struct PeerProbeResult {
     std::string incarnation;  // random id of the node's data directory, as 16 hex digits
   };
   std::optional<MemberEntry> local_node_entry = {};  // nullopt: unknown
-  bool asks_for_secret = false;  // the peer refuses calls without the secret, as release 1.1 does
 };
 
 // What this node knows about itself.
@@ -318,13 +317,6 @@ inline std::optional<Finding> check_local_membership(const PeerProbeResult& peer
   std::size_t refusing_member_count = 0;
   bool has_membership_finding = false;
   for (const PeerProbeResult& peer : peers) {
-    if (peer.asks_for_secret) {
-      findings.push_back(
-          {Severity::kNote, detail::describe_peer(peer) +
-                                " runs a release before 1.2, so its secret was not checked"});
-      ++reachable_member_count;
-      continue;
-    }
     if (!peer.error.empty()) {
       findings.push_back({Severity::kWarning,
                           detail::describe_peer(peer) + " can't be reached: " + peer.error,

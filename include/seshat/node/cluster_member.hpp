@@ -671,7 +671,6 @@ inline void ClusterMember::refresh_hello_and_voting() {
       !membership_.cluster_id().empty(), routing_.has_shard_map(), is_outdated()};
   if (hello_inputs == last_hello_inputs_) return;
   last_hello_inputs_ = hello_inputs;
-  network_->set_cluster_version(membership_.cluster_version());
   network_->set_hello(make_local_hello());
 }
 

@@ -11,13 +11,8 @@
 // The proof (tls/secret_keys.hpp) is bound to the caller's certificate, so the called node can't
 // reuse it. It also keeps an open connection from making calls after its secret was replaced.
 //
-// Release 1.1 sends the secret itself with each call, and uses TLS only with [peer_tls].
-//
-// Invariants:
-// 1. A failed connection never leads to a weaker method. A node leaves its preferred method only
-//    for a peer that has just authenticated itself with another one.
-// 2. So a secret is sent only to the address of a node that is sending that secret too.
-// 3. From cluster version 1.2 on, the secret is neither sent nor accepted.
+// A failed connection never leads to a weaker method. A node leaves its preferred method only for a
+// peer that has just authenticated itself with another one. The secret itself is never sent.
 //
 // Threads: PeerCredentials is a plain value; any thread may use ReloadablePeerCredentials.
 // Needs:   tls/secret_keys.hpp. Not gRPC: peer/credentials.hpp connects the two.
@@ -37,7 +32,6 @@
 #include "seshat/base/crypto.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/peer_security.hpp"
-#include "seshat/format/cluster_version.hpp"
 #include "seshat/tls/secret_keys.hpp"
 
 namespace seshat::peer_detail {
@@ -46,7 +40,6 @@ enum class AuthMethod : std::uint8_t {
   kNone,
   kDerivedCertificate,   // TLS with a certificate from the secret
   kOperatorCertificate,  // TLS with the certificate of [peer_tls]
-  kSentSecret,           // as in release 1.1
 };
 
 // What an incoming call has presented. Missing parts are empty.
@@ -54,7 +47,6 @@ struct Caller {
   std::string certificate = {};  // in PEM format; TLS has verified it
   bool is_certificate_derived = false;
   std::string proof = {};
-  std::string secret = {};
 };
 
 // A node's security settings, with the keys that it has derived from them.
@@ -66,12 +58,9 @@ struct PeerCredentials {
   [[nodiscard]] static Result<PeerCredentials> derive(PeerSecurity security,
                                                       const PeerCredentials& previous);
 
-  [[nodiscard]] bool allows(AuthMethod method, ClusterVersion version) const;
+  [[nodiscard]] bool allows(AuthMethod method) const;
   [[nodiscard]] bool allows_derived_certificates() const {
     return !secret_keys.empty() && (!security.has_certificate() || security.is_in_transition);
-  }
-  [[nodiscard]] bool allows_plaintext(ClusterVersion version) const {
-    return !security.has_certificate() && (secret_keys.empty() || version < ClusterVersion::k1_2);
   }
   [[nodiscard]] AuthMethod preferred_method() const {
     if (security.has_certificate()) return AuthMethod::kOperatorCertificate;
@@ -84,14 +73,7 @@ struct PeerCredentials {
     return certificates;
   }
   // Returns the method by which `caller` has authenticated, or the reason to refuse it.
-  [[nodiscard]] Result<AuthMethod> authenticate(const Caller& caller, ClusterVersion version) const;
-  // Returns how to call a node that has authenticated with `method`. A node sends only its first
-  // secret, and a caller that has shown another one must not learn it.
-  [[nodiscard]] AuthMethod method_to_call_back(const Caller& caller, AuthMethod method) const {
-    const bool would_reveal_secret = method == AuthMethod::kSentSecret &&
-                                     !constant_time_equals(caller.secret, security.secrets.front());
-    return would_reveal_secret ? preferred_method() : method;
-  }
+  [[nodiscard]] Result<AuthMethod> authenticate(const Caller& caller) const;
 
  private:
   [[nodiscard]] bool is_secret_known_to(const Caller& caller) const;
@@ -141,43 +123,33 @@ inline Result<PeerCredentials> PeerCredentials::derive(PeerSecurity security,
   return credentials;
 }
 
-inline bool PeerCredentials::allows(AuthMethod method, ClusterVersion version) const {
-  if (method == AuthMethod::kSentSecret)
-    return !secret_keys.empty() && version < ClusterVersion::k1_2;
+inline bool PeerCredentials::allows(AuthMethod method) const {
   if (method == AuthMethod::kDerivedCertificate) return allows_derived_certificates();
   return method == preferred_method();
 }
 
 inline bool PeerCredentials::is_secret_known_to(const Caller& caller) const {
-  if (!caller.secret.empty()) {
-    return std::ranges::any_of(security.secrets, [&](const std::string& secret) {
-      return constant_time_equals(caller.secret, secret);
-    });
-  }
   if (caller.proof.empty() || caller.certificate.empty()) return false;
   return std::ranges::any_of(secret_keys, [&](const tls::SecretKeys& keys) {
     return constant_time_equals(caller.proof, keys.proof_for(caller.certificate));
   });
 }
 
-inline Result<AuthMethod> PeerCredentials::authenticate(const Caller& caller,
-                                                        ClusterVersion version) const {
+inline Result<AuthMethod> PeerCredentials::authenticate(const Caller& caller) const {
   AuthMethod method = caller.is_certificate_derived ? AuthMethod::kDerivedCertificate
                                                     : AuthMethod::kOperatorCertificate;
   if (caller.certificate.empty()) method = AuthMethod::kNone;
   const bool needs_secret = !secret_keys.empty() && !(security.is_in_transition &&
                                                       method == AuthMethod::kOperatorCertificate);
-  if (caller.secret.empty() && !needs_secret && allows(method, version)) return method;
+  if (!needs_secret && allows(method)) return method;
   if (!is_secret_known_to(caller)) {
     return Error{
         "the two nodes do not have the same secret: check cluster.secret or cluster.secret_file on "
         "both"};
   }
-  if (security.has_certificate() && !allows(method, version))
+  if (security.has_certificate() && !allows(method))
     return Error{"the calling node has no certificate of peer_tls"};
-  if (caller.secret.empty()) return method;
-  if (allows(AuthMethod::kSentSecret, version)) return AuthMethod::kSentSecret;
-  return Error{"the calling node runs a release that is older than the cluster's version"};
+  return method;
 }
 
 }  // namespace seshat::peer_detail

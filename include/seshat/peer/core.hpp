@@ -183,9 +183,8 @@ using PeerMap = std::map<NodeId, std::shared_ptr<Peer>>;
 struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
   NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger);
 
-  const PeerOptions options;  // as at startup; the next two members are current
+  const PeerOptions options;  // as at startup; the next member is current
   ReloadablePeerCredentials credentials;
-  std::atomic<ClusterVersion> cluster_version;
   ServerCertificates server_certificates{credentials};
   const std::shared_ptr<AddressBook> address_book = std::make_shared<AddressBook>();
   const std::uint64_t tick_interval_ms;
@@ -252,14 +251,14 @@ struct NetworkCore : std::enable_shared_from_this<NetworkCore> {
     recent_callers[hello.node_id] = {method, hello.addr, now_ms()};
   }
   // Returns the method with which the node at `addr` calls this node, if `own` still allows it.
-  // Otherwise returns the preferred method (peer/authentication.hpp, invariant 1).
+  // Otherwise returns the preferred method (peer/authentication.hpp).
   [[nodiscard]] AuthMethod auth_method_for(const std::string& addr, const PeerCredentials& own) {
     const std::lock_guard lock(mutex);
     forget_silent_callers();
     for (const auto& [id, caller] : recent_callers) {
       const bool is_at_addr =
           caller.addr == addr || (peers->contains(id) && peers->at(id)->addr == addr);
-      if (is_at_addr && own.allows(caller.method, cluster_version)) return caller.method;
+      if (is_at_addr && own.allows(caller.method)) return caller.method;
     }
     return own.preferred_method();
   }
@@ -394,7 +393,6 @@ void NetworkCore::run_completion_callback(Work work) {
 
 inline NetworkCore::NetworkCore(PeerOptions peer_options, PeerEvents& events, const Logger& logger)
     : options(std::move(peer_options)),
-      cluster_version(options.cluster_version),
       tick_interval_ms(std::clamp<std::uint64_t>(options.liveness_timeout_ms / 30, 5, 100)),
       keepalive_interval_ms(options.liveness_timeout_ms / 2 - tick_interval_ms),
       peers(std::make_shared<const PeerMap>()),

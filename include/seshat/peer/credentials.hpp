@@ -40,9 +40,8 @@
 
 namespace seshat::peer_detail {
 
-// Keys of a call's metadata. The suffix "-bin" lets gRPC accept any bytes as the value.
+// A key of a call's metadata. The suffix "-bin" lets gRPC accept any bytes as the value.
 inline constexpr const char* kProofMetadataKey = "seshat-proof-bin";
-inline constexpr const char* kSecretMetadataKey = "seshat-secret-bin";
 
 // Opens a gRPC channel to `target`. An operator's certificate must contain `host`, or the host of
 // `target` if that is empty, unless peer_tls.server_name is set.
@@ -180,12 +179,9 @@ inline void add_call_metadata(grpc::ClientContext& context, const PeerCredential
   if (credentials.secret_keys.empty()) return;
   const tls::SecretKeys& keys = credentials.secret_keys.front();
   const bool is_derived = method != AuthMethod::kOperatorCertificate;
-  // Release 1.1 ignores the proof. A later release sees from it that the caller is no node of 1.1.
   context.AddMetadata(
       kProofMetadataKey,
       keys.proof_for(is_derived ? keys.certificate : credentials.security.certificate));
-  if (method == AuthMethod::kSentSecret)
-    context.AddMetadata(kSecretMetadataKey, credentials.security.secrets.front());
 }
 
 inline Caller identify_caller(const grpc::ServerContext& context) {
@@ -200,7 +196,7 @@ inline Caller identify_caller(const grpc::ServerContext& context) {
   };
   return {tls_property(GRPC_X509_PEM_CERT_PROPERTY_NAME),
           tls_property(GRPC_X509_CN_PROPERTY_NAME) == tls::SecretKeys::kHostName,
-          metadata(kProofMetadataKey), metadata(kSecretMetadataKey)};
+          metadata(kProofMetadataKey)};
 }
 
 }  // namespace seshat::peer_detail

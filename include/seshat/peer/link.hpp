@@ -200,7 +200,6 @@ struct PeerOptions {
   bool should_repeat_heartbeats = false;
   PeerSecurity security = {};
   std::size_t max_connections = 192;  // limit of incoming connections (peer/port.hpp)
-  ClusterVersion cluster_version = ClusterVersion::kNewest;  // at the start
 };
 
 // The callbacks through which the network reports to its node. They run on network threads and on

@@ -546,7 +546,7 @@ inline void GrpcListener::serve_connection(const PeerPort::NewConnection& connec
         "refused a node: it speaks TLS, but this node has neither a secret nor peer_tls",
         connection.remote_addr);
   }
-  if (core_->credentials.get()->allows_plaintext(core_->cluster_version))
+  if (core_->credentials.get()->allows(AuthMethod::kNone))
     return plaintext_acceptor_->HandleNewConnection(&parameters);
   core_->log_repeated_fault("refused a node: " + std::string(kNoTlsAdvice), connection.remote_addr);
   ::close(connection.fd);
@@ -554,17 +554,13 @@ inline void GrpcListener::serve_connection(const PeerPort::NewConnection& connec
 
 inline grpc::Status GrpcListener::authenticate(ServerCall& call) {
   const Caller caller = identify_caller(call.context);
-  // The caller has not noticed yet that this node was upgraded. Two upgraded nodes must not keep a
-  // connection without TLS.
-  if (!caller.secret.empty() && !caller.proof.empty())
-    return {grpc::StatusCode::UNAVAILABLE, "it has just been upgraded"};
   const auto credentials = core_->credentials.get();
-  const Result<AuthMethod> method = credentials->authenticate(caller, core_->cluster_version);
+  const Result<AuthMethod> method = credentials->authenticate(caller);
   if (!method) {
     core_->log_repeated_fault("refused a node: " + method.error().text, call.context.peer());
     return {grpc::StatusCode::UNAUTHENTICATED, method.error().text};
   }
-  call.auth_method = credentials->method_to_call_back(caller, *method);
+  call.auth_method = *method;
   return grpc::Status::OK;
 }
 

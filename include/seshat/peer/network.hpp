@@ -40,8 +40,6 @@ class Network : public Transport, public SnapshotTransport {
   // Sets the certificates and secrets for new streams, calls and snapshots; existing ones stay up.
   // TLS can't be switched on or off.
   virtual void set_security(PeerSecurity security) = 0;
-  // Sets the cluster's version, which decides whether nodes may authenticate as in release 1.1.
-  virtual void set_cluster_version(ClusterVersion /*version*/) {}
   // Replaces the set of nodes to dial, and their addresses; this node itself is ignored. New peers
   // are dialed at once. The streams to and from removed peers are closed, and on_peer_down is
   // called for each stream that was up. If a peer's address has changed, the new address is dialed
@@ -101,7 +99,6 @@ struct NetworkSettings {
   NodeId self;
   std::map<NodeId, std::string> peer_addrs;  // the peers known so far, and their addresses
   std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
-  ClusterVersion cluster_version = ClusterVersion::kNewest;
 };
 
 // Opens the peer port of the daemon. This function is a template so that its body (in peer.hpp) can
