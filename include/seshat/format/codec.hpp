@@ -66,7 +66,9 @@ void describe(auto& field, SameIgnoringConst<StoredValue> auto& value) {
 }
 
 void describe(auto& field, SameIgnoringConst<Operation> auto& operation) {
-  field.version(operation_format_version(operation.cluster_version));
+  field.version(operation.cluster_version == ClusterVersion{}
+                    ? kUnversionedOperationVersion
+                    : operation_format_version(operation.cluster_version));
   proto::Operation::describe(field, operation);
 }
 

@@ -36,6 +36,8 @@ inline constexpr std::uint32_t kRaftConfigRecordVersion = 2;
 inline constexpr std::uint32_t kFirstReleaseRecordVersion = 6;
 // The highest operation version of release 1.0.
 inline constexpr std::uint32_t kFirstReleaseOperationVersion = 5;
+// The format version of an operation without a cluster version. Only rows contain new ones.
+inline constexpr std::uint32_t kUnversionedOperationVersion = 4;
 // These functions convert between a cluster version and the format versions of operations and
 // records. Each release after 1.0 increments both format versions, so that older releases refuse
 // the newer data.
@@ -198,8 +200,8 @@ enum class OperationType : std::uint8_t {
 
 [[nodiscard]] constexpr bool is_known(OperationType type) {
   using enum OperationType;
-  return (type >= kSet && type <= kSetShardMap) || type == kAdvanceClock || type == kTrackRemovals ||
-         (type >= kChangeAclUsers && type <= kDropSlowWrites);
+  return (type >= kSet && type <= kSetShardMap) || type == kAdvanceClock ||
+         type == kTrackRemovals || (type >= kChangeAclUsers && type <= kDropSlowWrites);
 }
 
 // Returns whether the operation is a plain SET or DEL. These carry no command name and no limits.
@@ -310,10 +312,10 @@ struct Operation {
   // after this log index, it refuses this write too, so that this write can't overtake the refused
   // one. 0: no check.
   Index order_check_from_index = {};
-  bool may_wait_for_locks = false;      // the leader may wait for locked keys (node/lock_queue.hpp)
+  bool may_wait_for_locks = false;  // the leader may wait for locked keys (node/lock_queue.hpp)
   // The cluster version that the leader knew.
   ClusterVersion cluster_version = ClusterVersion::kPrevious;
-  DiskSpaceState disk_state = {};       // since 1.1: whether disk space lets scripts add data
+  DiskSpaceState disk_state = {};  // since 1.1: whether disk space lets scripts add data
   bool tracks_read_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
   // The remaining fields were added in release 1.2.
   StepBudget step_budget = {};

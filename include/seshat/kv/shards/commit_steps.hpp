@@ -206,8 +206,10 @@ struct CommitStepApplier {
     if (step.is_broadcast && have_commands_succeeded(outcome) &&
         SplitCommand::is_fatal_error_reply(outcome->reply))
       return outcome;
-    const Operation operation_without_commands{
-        OperationType::kCommitStep, 0, {operation.arguments[0]}};
+    // The row must have the same bytes on every release, so it has no cluster version.
+    const Operation operation_without_commands{.type = OperationType::kCommitStep,
+                                               .arguments = {operation.arguments[0]},
+                                               .cluster_version = {}};
     if (have_commands_succeeded(outcome))
       access_state_writer.store_open_transaction(step, operation_without_commands,
                                                  keyspace.entry_index(), state.time_ms,
