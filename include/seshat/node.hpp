@@ -334,10 +334,9 @@ inline Result<void> Node::initialize() {
   if (Result<void> checked = check_own_ip(); !checked) return checked;
   if (const NodeEnvironment::OpenNetworkFunction open_peer_port =
           std::exchange(environment_.open_network, {})) {
-    auto network = open_peer_port(
-        {cluster_member_.id(), cluster_member_.peer_dial_addrs(),
-         write_limits_.max_operation_size_bytes()},
-        inbox_);
+    auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
+                                   write_limits_.max_operation_size_bytes()},
+                                  inbox_);
     if (!network) return network.error();
     network_ = *std::move(network);
     cluster_member_.set_network(network_.get());

@@ -1773,7 +1773,8 @@ inline void Raft::handle(std::uint64_t now_ms, const Message& message, const Tim
 inline void Raft::handle(std::uint64_t now_ms, const Message& message,
                          const AppendEntries& request) {
   if (is_leader()) return on_conflict(now_ms, message.from, "two leaders in one term (§5.2)");
-  const bool has_refused_entry = refused_entry_.index != Index{} && refused_entry_.term == current_term_;
+  const bool has_refused_entry =
+      refused_entry_.index != Index{} && refused_entry_.term == current_term_;
   if (has_refused_entry && request.commit_index < refused_entry_.index) return;
   if (!is_well_formed(request)) return;
   follow_leader(now_ms, message.from, request.round);

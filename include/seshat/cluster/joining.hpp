@@ -109,7 +109,7 @@ class ClusterJoiner {
       return try_next_address();
     switch (reply->status) {
       case CallStatus::kAccepted:
-        if (reply->membership && reply->membership->cluster_version() < ClusterVersion::kPrevious) {
+        if (reply->membership && is_too_old(reply->membership->cluster_version())) {
           fatal_error_ = "the cluster has the version " +
                          cluster_version_to_string(reply->membership->cluster_version()) +
                          ". Remove this node again (seshat leave " +

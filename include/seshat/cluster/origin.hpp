@@ -178,7 +178,8 @@ inline std::string shard_count_mismatch_text(const StoredBootstrapState& stored,
 
 inline Result<ReconciledOrigin> reconcile_origin_with_settings(const StoredBootstrapState& stored,
                                                                const BootstrapSettings& settings) {
-  if (!stored.origin.has_bootstrapped_or_joined()) return Error{"the data is from a release before 1.0. " + upgrade_advice()};
+  if (!stored.origin.has_bootstrapped_or_joined())
+    return Error{"the data is from a release before 1.0. " + upgrade_advice()};
   ReconciledOrigin reconciled{stored.origin, {}};
   if (settings.shards != 1 && stored.bootstrap_shard_count != 0 &&
       settings.shards != stored.bootstrap_shard_count) {

@@ -137,9 +137,6 @@ class Collection {
   [[nodiscard]] std::uint64_t bytes_read() const {
     return page_rows_ ? page_rows_->bytes_read() : 0;
   }
-  [[nodiscard]] std::uint64_t bytes_written() const {
-    return page_rows_ ? page_rows_->bytes_written() : 0;
-  }
 
   // Returns whether the collection is stored in a single row, instead of as a tree of pages.
   [[nodiscard]] bool is_packed() const { return !tree_; }

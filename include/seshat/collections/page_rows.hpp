@@ -100,9 +100,8 @@ class PageRows {
     return false;
   }
 
-  // These two functions return the total size of the rows that this object has read or written.
+  // Returns the total size of the rows that this object has read.
   [[nodiscard]] std::uint64_t bytes_read() const { return bytes_read_; }
-  [[nodiscard]] std::uint64_t bytes_written() const { return bytes_written_; }
 
   // Reads a page into `bytes`. Returns false if its row can't be read.
   [[nodiscard]] bool read(std::uint64_t page_number, std::string& bytes);
@@ -116,7 +115,6 @@ class PageRows {
     return map_.try_charge_work(work_units) || fail(Lookup::kNotInMemory);
   }
   void write(std::uint64_t page_number, std::string_view bytes) {
-    bytes_written_ += bytes.size();
     batch_->put(row_key(page_number), bytes);
   }
   // Erases a page, and keeps its number for reuse if the free list has room.
@@ -148,7 +146,6 @@ class PageRows {
   CollectionId collection_id_;
   Lookup read_status_ = Lookup::kFound;
   std::uint64_t bytes_read_ = 0;
-  std::uint64_t bytes_written_ = 0;
 };
 
 // ---- Garbage ------------------------------------------------------------------------------------

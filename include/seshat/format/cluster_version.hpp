@@ -14,8 +14,8 @@
 // The cluster version rises only after all members are upgraded. Until then, upgraded nodes write
 // only what the older release can read.
 //
-// A release has only its own rules and those of its predecessor. It never applies an older entry:
-// it asks for a snapshot instead (node/shard.hpp), or refuses to start (store/old_data.hpp).
+// A release has only its own rules and those of its predecessor. It never applies an older entry
+// (format/old_entries.hpp).
 //
 // Threads: any.
 #ifndef SESHAT_FORMAT_CLUSTER_VERSION_HPP
@@ -38,6 +38,11 @@ enum class ClusterVersion : std::uint8_t {
   kPrevious = kNewest - 1,  // the release from which this one upgrades
 };
 static_assert(SESHAT_VERSION_MAJOR == 2, "give the first version of this major release a name");
+
+// Returns whether this release lacks the rules of `version`.
+[[nodiscard]] constexpr bool is_too_old(ClusterVersion version) {
+  return version < ClusterVersion::kPrevious;
+}
 
 // A bit set of the optional features of a build. A cluster uses a feature only if all its members
 // have the feature. The bits match what release 1.0 sends: 4 without Lua, and 5 with Lua.

@@ -53,8 +53,9 @@ namespace seshat {
 
 // Returns the step for data or a cluster from before the previous release.
 [[nodiscard]] inline std::string upgrade_advice() {
-  return "This release upgrades only from " + previous_release() + ": first run all nodes with seshat " +
-         previous_release() + " and without cluster.auto_upgrade = false, until `seshat status` shows " +
+  return "This release upgrades only from " + previous_release() +
+         ": first run all nodes with seshat " + previous_release() +
+         " and without cluster.auto_upgrade = false, until `seshat status` shows " +
          "the cluster version " + previous_release() + " (docs/compatibility.md)";
 }
 

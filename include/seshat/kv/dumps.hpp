@@ -561,8 +561,7 @@ inline void xrestore(WriteCall& call) {
   for (const std::string_view item : call.args.subspan(2)) {
     const auto item_args = backup::parse_stream_item(item);
     if (!item_args) return call.reply.error("ERR Bad data format");
-    if (!call.try_charge_work(kWorkPerArgument * item_args->size()))
-      return;
+    if (!call.try_charge_work(kWorkPerArgument * item_args->size())) return;
     if (!arguments::check_value_size_or_reply(
             call, backup::Element{.name = item, .is_stream_item = true}.longest_argument_bytes()))
       return;
@@ -630,7 +629,8 @@ inline void restore_key(WriteCall& call, const RestoreOptions& options,
   std::optional<std::uint64_t> expires_at_ms;
   if (options.ttl_ms != 0) {
     const std::uint64_t base_time_ms = options.is_ttl_absolute ? 0 : call.keyspace->now_ms();
-    expires_at_ms = std::min(base_time_ms + static_cast<std::uint64_t>(options.ttl_ms), backup::kLatestExpiryMs);
+    expires_at_ms = std::min(base_time_ms + static_cast<std::uint64_t>(options.ttl_ms),
+                             backup::kLatestExpiryMs);
   }
   (void)call.keyspace->erase(call.args[1]);
   if (!expires_at_ms || *expires_at_ms > call.keyspace->expiry_cutoff_ms()) {
@@ -662,8 +662,8 @@ inline void restore(WriteCall& call) {
   const std::uint64_t work_units_after_validation =
       rows.used_work_units() + payload_reader->used_work_units();
   if (is_valid) restore_key(call, *options, *rdb_value);
-  (void)call.try_charge_work(
-      work_units_after_validation - std::min(work_units_after_validation, rows.used_work_units()));
+  (void)call.try_charge_work(work_units_after_validation -
+                             std::min(work_units_after_validation, rows.used_work_units()));
 }
 
 // ---- The table ----------------------------------------------------------------------------------

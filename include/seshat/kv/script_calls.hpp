@@ -58,7 +58,8 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 
 // Returns the commands that scripts see in a cluster of this version.
 [[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
-  static const CommandIndex kPrevious({kv::commands(), kKeylessCommands}, ClusterVersion::kPrevious);
+  static const CommandIndex kPrevious({kv::commands(), kKeylessCommands},
+                                      ClusterVersion::kPrevious);
   static const CommandIndex kNewest({kv::commands(), kKeylessCommands}, ClusterVersion::kNewest);
   return version == ClusterVersion::kNewest ? kNewest : kPrevious;
 }

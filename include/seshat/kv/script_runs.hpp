@@ -427,8 +427,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     return script_invocation_.keyspace.selected_database();
   }
   [[nodiscard]] bool is_within_memory_limit() const {
-    return script_invocation_.keyspace.written_bytes() <=
-           per_command_budget_.max_memory_bytes;
+    return script_invocation_.keyspace.written_bytes() <= per_command_budget_.max_memory_bytes;
   }
   // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
   // script must get the same result on all of them.

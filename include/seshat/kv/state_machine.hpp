@@ -33,9 +33,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/old_entries.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/releases.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/carried_reads.hpp"
@@ -116,10 +116,8 @@ class KeyValueStateMachine final : public StateMachine {
   // could compare a key's old expiry time with the new clock, and treat a live key as expired.
   [[nodiscard]] std::uint64_t applied_time_ms() const { return applied_time_ms_; }
   [[nodiscard]] bool may_have_expiring_keys() const { return may_have_expiring_keys_; }
-  // Returns the first of `entries` after `commit_index` that may need the rules of a release before
-  // the previous one. The log of an upgraded cluster can begin with such entries. Thread-safe.
-  [[nodiscard]] std::optional<Index> find_too_old_entry(const std::vector<raft::Entry>& entries,
-                                                        Index commit_index) const;
+  // Returns the highest cluster version of all visible entries. Thread-safe.
+  [[nodiscard]] ClusterVersion applied_version() const { return applied_cluster_version_; }
   // Returns the last entry that has been executed. It rises before the rows are visible.
   [[nodiscard]] const std::atomic<std::uint64_t>& executed_index() const { return executed_index_; }
   // Returns whether this node has deleted the shard's keys because the replica moved to another
@@ -375,17 +373,6 @@ inline void KeyValueStateMachine::publish_applied_state() {
   }
 }
 
-inline std::optional<Index> KeyValueStateMachine::find_too_old_entry(
-    const std::vector<raft::Entry>& entries, Index commit_index) const {
-  if (applied_cluster_version_ >= ClusterVersion::kPrevious) return std::nullopt;
-  for (const raft::Entry& entry : entries) {
-    if (entry.index <= commit_index || entry.type != raft::EntryType::kNormal) continue;
-    const Result<Operation> operation = codec::decode_operation(detail::entry_payload(entry));
-    if (operation && operation->cluster_version < ClusterVersion::kPrevious) return entry.index;
-  }
-  return std::nullopt;
-}
-
 inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
     Batch& batch, const std::vector<raft::Entry>& entries, const ApplyOptions& options) {
   std::uint64_t work_units = 0;
@@ -471,9 +458,8 @@ inline std::vector<StateMachine::RowToPrefetch> KeyValueStateMachine::rows_to_pr
 
 // Frees the reusable buffers if a large operation has made them grow.
 inline void KeyValueStateMachine::free_large_buffers() {
-  if (decoded_operation_.arguments.capacity() > kMaxRetainedArgumentCapacity) {
+  if (decoded_operation_.arguments.capacity() > kMaxRetainedArgumentCapacity)
     std::vector<std::string_view>().swap(decoded_operation_.arguments);
-  }
   if (discarded_reply_buffer_.capacity() > Keyspace::ScratchBuffers::kMaxRetainedCapacityBytes)
     std::string().swap(discarded_reply_buffer_);
   scratch_buffers_.free_large_buffers();
@@ -490,9 +476,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   // yet learned of an upgrade.
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
-  // find_too_old_entry() and store/old_data.hpp keep such entries away.
-  if (state_.cluster_version < ClusterVersion::kPrevious)
-    return Error{old_rules_problem(state_.cluster_version)};
+  if (is_too_old(state_.cluster_version)) return Error{old_rules_problem(state_.cluster_version)};
   const std::string_view payload = detail::entry_payload(entry);
   const bool has_stored_access_state = access_state_writer_->version != 0;
   const bool is_recording_key_move =
@@ -768,8 +752,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     if (!executed) return executed.error();
     const std::string_view command_reply =
         std::string_view(reply).substr(reply_size_before_command);
-    if (!command_reply.starts_with('-') ||
-        command_reply.size() > kMaxShortErrorBytes)
+    if (!command_reply.starts_with('-') || command_reply.size() > kMaxShortErrorBytes)
       reply_bytes += command_reply.size();
     const std::uint64_t value_count = count_resp_values(command_reply);
     (void)context.keyspace.rows().try_charge_work(kWorkUnitsPerReplyValue * value_count);

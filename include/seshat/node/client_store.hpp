@@ -200,8 +200,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
         can_forward_to_leader(group) &&
         (is_write_triggered_by_read || should_forward_request(waiter))) {
-      const bool has_origin =
-          waiter.waits_for_outcome();
+      const bool has_origin = waiter.waits_for_outcome();
       if (has_origin) operation.origin = request_forwarder_.next_write_origin(group);
       return {{},
               request_forwarder_.forward_write(group, codec::encode(operation), waiter,
@@ -519,8 +518,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Returns how full the group's disks are, which limits what a script may write. kLow means nearly
   // full: scripts that drain a queue may still run.
   [[nodiscard]] DiskSpaceState disk_space_state(GroupId group) const {
-    if (!is_disk_full(group))
-      return DiskSpaceState::kHasRoom;
+    if (!is_disk_full(group)) return DiskSpaceState::kHasRoom;
     const std::uint64_t free_mb = environment_.storage.stats().free_disk_bytes >> 20;
     const std::uint64_t min_free_mb = environment_.config.limits.min_free_disk_mb;
     return free_mb >= min_free_mb / 2 && free_mb < 2 * min_free_mb ? DiskSpaceState::kLow

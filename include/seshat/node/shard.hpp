@@ -74,7 +74,7 @@ class Shard final : public Group {
         state_machine_.is_replica_dropped() ||
         (is_new_member && options.dependencies.is_partially_replicated);
     Group::start(std::move(options));
-    replica_->set_entry_check(std::bind_front(&Shard::find_too_old_entry, this));
+    replica_->set_entry_check(std::bind_front(&Shard::check_entries, this));
     last_index_at_startup_ = raft().log().last_index();
     started_at_ms_ = client_caches_fresh_at_ms_ = apply_rate_sampled_at_ms_ =
         environment_.clock.now_ms();
@@ -265,8 +265,10 @@ class Shard final : public Group {
         std::ranges::upper_bound(events, last_index_at_startup_, {}, &KeyEvent::index);
     environment_.on_key_events(id_, {first_new_event, events.end()});
   }
-  [[nodiscard]] std::optional<Index> find_too_old_entry(const std::vector<raft::Entry>& entries) {
-    const auto index = state_machine_.find_too_old_entry(entries, raft().commit_index());
+  // Returns the first of a leader's entries that is too old to apply.
+  [[nodiscard]] std::optional<Index> check_entries(const std::vector<raft::Entry>& entries) {
+    const auto index =
+        find_too_old_entry(entries, raft().commit_index(), state_machine_.applied_version());
     if (index && environment_.clock.now_ms() >= next_old_entry_report_at_ms_) {
       next_old_entry_report_at_ms_ = environment_.clock.now_ms() + 60'000;
       environment_.on_too_old_entry(id_, *index);

@@ -51,8 +51,7 @@ inline constexpr std::uint8_t kGcWhiteBits = 3;
 // old and new nodes would iterate over a Lua table in different orders.
 [[nodiscard]] inline std::uint32_t hash_of(std::string_view text, bool is_seshat_interpreter) {
   const std::size_t stride = text.size() / 32 + 1;  // distance between the bytes that Lua hashes
-  if (stride > 1 && is_seshat_interpreter)
-    return static_cast<std::uint32_t>(sip_hash(text, {}));
+  if (stride > 1 && is_seshat_interpreter) return static_cast<std::uint32_t>(sip_hash(text, {}));
   auto hash = static_cast<std::uint32_t>(text.size());
   for (; text.size() >= stride; text.remove_suffix(stride))
     hash ^= (hash << 5) + (hash >> 2) + static_cast<std::uint8_t>(text.back());
@@ -116,8 +115,7 @@ template <class Object>
     if (is_awaiting_sweep) interned->gc_mark_bits ^= kGcWhiteBits;
     // The string already exists. Charge the lookup to the script's work limit. If the limit is
     // exceeded, the instruction hook stops the script later.
-    if (is_seshat_interpreter)
-      (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
+    if (is_seshat_interpreter) (void)runtime->try_spend_steps(2 * (size / kBytesCopiedPerStep));
     return interned;
   }
   auto& interned = allocate_gc_object<vm::String>(lua, LUA_TSTRING, size, 1);

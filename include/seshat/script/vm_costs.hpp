@@ -45,7 +45,7 @@ namespace seshat::script {
 
 // Returns the cost of converting `value` from a string to a number, or 0 if `value` is not a
 // string.
-[[nodiscard]] inline std::uint64_t steps_to_parse_number(lua_State* lua, const vm::Value& value) {
+[[nodiscard]] inline std::uint64_t steps_to_parse_number(const vm::Value& value) {
   constexpr std::uint64_t kBaseParseSteps = 20;
   if (value.type != LUA_TSTRING) return 0;
   const char* const text = vm::string_view_of(value).data();  // Lua strings end with '\0'
@@ -60,7 +60,7 @@ namespace seshat::script {
 
 // Returns the cost of a call instruction. The cost includes parsing each string argument as a
 // number, because any library function may do that.
-[[nodiscard]] inline std::uint64_t call_instruction_steps(lua_State* lua, const vm::Frame& frame,
+[[nodiscard]] inline std::uint64_t call_instruction_steps(const vm::Frame& frame,
                                                           vm::Instruction call_instruction) {
   constexpr std::uint64_t kStepsPerCall = 10;
   const std::uint64_t function_and_argument_count =
@@ -69,7 +69,7 @@ namespace seshat::script {
           : call_instruction.operand_b();
   std::uint64_t steps = kStepsPerCall + function_and_argument_count;
   for (unsigned i = 1; i < function_and_argument_count; ++i)
-    steps += steps_to_parse_number(lua, frame.register_value(call_instruction.operand_a() + i));
+    steps += steps_to_parse_number(frame.register_value(call_instruction.operand_a() + i));
   return steps;
 }
 
@@ -83,22 +83,22 @@ namespace seshat::script {
   const vm::Instruction instruction = frame.current_instruction();
   const unsigned opcode = instruction.opcode();
   if (opcode >= vm::kAdd && opcode <= vm::kPower) {
-    return 1 + steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_b())) +
-           steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_c()));
+    return 1 + steps_to_parse_number(frame.register_or_constant(instruction.operand_b())) +
+           steps_to_parse_number(frame.register_or_constant(instruction.operand_c()));
   }
   std::uint64_t steps = 0;
   switch (opcode) {
     case vm::kUnaryMinus:
-      return steps_to_parse_number(lua, frame.register_or_constant(instruction.operand_b()));
+      return steps_to_parse_number(frame.register_or_constant(instruction.operand_b()));
     case vm::kForPrepare:
       for (unsigned i = 0; i < 3; ++i)
-        steps += steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + i));
+        steps += steps_to_parse_number(frame.register_value(instruction.operand_a() + i));
       return steps;
     case vm::kGenericForLoop:
       // The iterator may be a library function that parses its two arguments as numbers.
       return kStepsPerIteratorCall +
-             steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 1)) +
-             steps_to_parse_number(lua, frame.register_value(instruction.operand_a() + 2));
+             steps_to_parse_number(frame.register_value(instruction.operand_a() + 1)) +
+             steps_to_parse_number(frame.register_value(instruction.operand_a() + 2));
     case vm::kConcat:
       for (unsigned i = instruction.operand_b(); i <= instruction.operand_c(); ++i) {
         const vm::Value& concat_operand = frame.register_value(i);
@@ -115,7 +115,7 @@ namespace seshat::script {
           vm::string_view_of(frame.register_or_constant(instruction.operand_c())));
     case vm::kCall:
     case vm::kTailCall:
-      return call_instruction_steps(lua, frame, instruction);
+      return call_instruction_steps(frame, instruction);
     case vm::kReturn:
     case vm::kSetList:
       return instruction.operand_b() == 0 ? frame.value_count_to_stack_top(instruction.operand_a())

@@ -72,7 +72,7 @@ class OldDataCheck {
       return Error{"it was written by " + (writer.empty() ? "an old release" : "seshat " + writer) +
                    ". " + upgrade_advice()};
     }
-    if (const auto version = cluster_version(); version && *version < ClusterVersion::kPrevious) {
+    if (const auto version = cluster_version(); version && is_too_old(*version)) {
       return Error{"its cluster has the version " + cluster_version_to_string(*version) + ". " +
                    upgrade_advice()};
     }
@@ -81,8 +81,7 @@ class OldDataCheck {
     for (const GroupInfo& group : all_groups_of(upgrade_legacy_shard_map(
              map ? *map : initial_shard_map(std::max(identity->shard_count, 1U))))) {
       if (group.kind != GroupKind::kData || group.is_abandoned) continue;
-      if (const auto version = next_entry_version(group.id);
-          version && *version < ClusterVersion::kPrevious)
+      if (const auto version = next_entry_version(group.id); version && is_too_old(*version))
         return Error{"an entry of group " + std::to_string(group.id.value) +
                      " is not applied yet, and " + old_rules_problem(*version)};
     }

@@ -94,7 +94,8 @@ struct WalCheckResult {
   std::uint64_t flushed_sequence = 0;      // last sequence number that is contained in tables
   // The WAL file with the last good record; empty if there is none.
   std::string last_intact_wal_path;
-  std::string flushed_identity = {};  // the encoded NodeIdentity in the tables; empty if there is none
+  std::string flushed_identity =
+      {};  // the encoded NodeIdentity in the tables; empty if there is none
 };
 
 // =================================================================================================

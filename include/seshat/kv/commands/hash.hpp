@@ -163,8 +163,7 @@ inline void hincrbyfloat(WriteCall& call) {
   WritableHash hash(call, call.args[1]);
   if (hash.failed_to_open()) return;
   const std::string stored_text = field_value_or(*hash, call.args[2], "0");
-  if (!call.try_charge_work(Decimal::kWorkPerDigit * stored_text.size()))
-    return;
+  if (!call.try_charge_work(Decimal::kWorkPerDigit * stored_text.size())) return;
   const auto old_value = Decimal::parse(stored_text);
   if (!old_value) return call.reply.error("ERR hash value is not a float");
   if (old_value->has_exponent_overflow() || increment->has_exponent_overflow())

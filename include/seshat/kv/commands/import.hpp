@@ -67,8 +67,7 @@ inline std::string validate_or_run_batch(WriteCall& call,
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).
     constexpr std::uint64_t kMaxBatchMemoryBytes = 512 << 20;
-    if (call.keyspace->written_bytes() >
-        kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
+    if (call.keyspace->written_bytes() > kMaxBatchMemoryBytes + call.max_value_size_bytes / 2)
       call.keyspace->rows().mark_over_budget();
     if (!reply.starts_with('-')) continue;
     return to_upper(command->name) + " " +

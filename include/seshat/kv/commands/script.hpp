@@ -132,8 +132,8 @@ inline bool compile_script(WriteCall& call, std::string_view body, std::string& 
     return false;
   }
   sha1 = sha1_hex(body);
-  const bool compiled_ok = thread_local_interpreter()
-                               .compile({sha1, shebang.source_after_shebang}, call.reply);
+  const bool compiled_ok =
+      thread_local_interpreter().compile({sha1, shebang.source_after_shebang}, call.reply);
   const std::uint64_t work_units =
       body.size() * kWorkPerHashedByte +
       thread_local_interpreter().last_compile_result().steps * kWorkPerLuaInstruction;

@@ -540,8 +540,7 @@ inline void incrbyfloat(WriteCall& call) {
   const StoredValue* value = call.keyspace->get_string(call.args[1]);
   if (reply_error_if_not_string(value, call.reply)) return;
   const std::string_view old_text = value != nullptr ? value->data : "0";
-  if (!call.try_charge_work(Decimal::kWorkPerDigit * old_text.size()))
-    return;
+  if (!call.try_charge_work(Decimal::kWorkPerDigit * old_text.size())) return;
   const std::optional<Decimal> old_value = Decimal::parse(old_text);
   if (!old_value) return call.reply.error(kNotAFloatError);
   if (old_value->has_exponent_overflow() || increment->has_exponent_overflow())

@@ -31,7 +31,7 @@ class AccessStateWriter {
     if (!read_ownership(map, ownership) || !read_abort_and_refusal_row(map, state) ||
         !read_transactions(map, state, oldest_version))
       return Error{"the locks and the ownership of a shard can't be read"};
-    if (oldest_version < ClusterVersion::kPrevious)
+    if (is_too_old(oldest_version))
       return Error{"a transaction is not finished yet, and " + old_rules_problem(oldest_version)};
     const bool is_initial_state =
         ownership.move_number == 0 && state.prepared_transactions.empty() &&
@@ -163,21 +163,21 @@ class AccessStateWriter {
   [[nodiscard]] static bool read_transactions(const OrderedMap& map, ShardAccessState& state,
                                               ClusterVersion& oldest_version) {
     bool ok = true;
-    const Lookup lookup = map.scan(
-        std::string(1, kTransactionRowPrefix), kAbortAndRefusalRowKey,
-        [&](std::string_view, std::string_view bytes) {
-          TransactionRow row;
-          Operation operation;
-          ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
-               codec::decode_operation_into(operation, row.operation) &&
-               decode_commit_step(operation);
-          if (!ok) return false;
-          const CommitStep step = *decode_commit_step(operation);
-          if (step.kind == CommitStep::Kind::kPrepare)
-            oldest_version = std::min(oldest_version, operation.cluster_version);
-          add_transaction_to_state(state, step, operation, row.index);
-          return true;
-        });
+    const Lookup lookup = map.scan(std::string(1, kTransactionRowPrefix), kAbortAndRefusalRowKey,
+                                   [&](std::string_view, std::string_view bytes) {
+                                     TransactionRow row;
+                                     Operation operation;
+                                     ok = protobuf::decode<proto::TransactionRow>(bytes, row) &&
+                                          codec::decode_operation_into(operation, row.operation) &&
+                                          decode_commit_step(operation);
+                                     if (!ok) return false;
+                                     const CommitStep step = *decode_commit_step(operation);
+                                     if (step.kind == CommitStep::Kind::kPrepare)
+                                       oldest_version =
+                                           std::min(oldest_version, operation.cluster_version);
+                                     add_transaction_to_state(state, step, operation, row.index);
+                                     return true;
+                                   });
     return ok && lookup != Lookup::kFailed;
   }
 

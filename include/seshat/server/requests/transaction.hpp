@@ -191,8 +191,7 @@ class TransactionExecutor {
     std::string error_text;
     // CLIENT REPLY is refused, because it would leave gaps in EXEC's reply.
     const bool is_client_reply_command = command.name == "client|reply";
-    if (command.kind == CommandKind::kAdmin ||
-        command.has_flag(kNoMulti) ||
+    if (command.kind == CommandKind::kAdmin || command.has_flag(kNoMulti) ||
         is_client_reply_command) {
       error_text = "ERR Command not allowed inside a transaction";
     } else if (command.has_flag(kDenyOom) && requests_.host.store().is_disk_full(

@@ -385,9 +385,7 @@ inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
                            {.timeout = std::chrono::seconds(15),
                             .major_version = environment_.database_identity.major_version});
   if (!connection || !*connection) return connection;
-  const Result<void> upgraded =
-      should_upgrade ? upgrade_database(**connection)
-                     : Result<void>();
+  const Result<void> upgraded = should_upgrade ? upgrade_database(**connection) : Result<void>();
   const Result<bool> has_outbox = upgraded ? has_schema(**connection) : upgraded.error();
   if (!has_outbox)
     return Error{"the database with the oid " + std::to_string(oid) +

@@ -29,8 +29,8 @@ class PrimaryServices {
       const std::string& admin_password) {
     const auto control_connection = postgres::open_control_connection(environment.home);
     if (!control_connection) return control_connection.error();
-    const Result<void> upgraded = postgres::upgrade_roles_and_template0(
-        environment.home, **control_connection);
+    const Result<void> upgraded =
+        postgres::upgrade_roles_and_template0(environment.home, **control_connection);
     if (!upgraded) return upgraded.error();
     // Background workers, such as pg_cron's, use this role in users' databases.
     if (const Result<void> altered =
