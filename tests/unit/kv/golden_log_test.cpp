@@ -23,12 +23,12 @@ struct Recorded {
   std::string effect;
 };
 
-// Returns the entries of all releases.
+// Returns the entries of the releases whose rules this one has.
 std::vector<Recorded> golden_logs() {
   std::vector<Recorded> log;
-  for (int minor = 0; minor <= static_cast<int>(kLastRelease); ++minor) {
+  for (const ClusterVersion version : std::set{ClusterVersion::kPrevious, kLastRelease}) {
     std::ostringstream file;
-    file << std::ifstream("tests/compat/1." + std::to_string(minor) + ".0.golden.zst",
+    file << std::ifstream("tests/compat/" + cluster_version_to_string(version) + ".0.golden.zst",
                           std::ios::binary)
                 .rdbuf();
     const std::string packed = file.str();
@@ -86,18 +86,16 @@ TEST_CASE("each entry of a release has the same rows, digest, steps and reply", 
   CHECK(replica);
 }
 
-TEST_CASE("corrections of commands wait for the cluster's version", "[kv][version]") {
+TEST_CASE("commands that release 1.0 got wrong stay corrected", "[kv][version]") {
   tests::CommandReplica replica;
-  const bool is_old = GENERATE(true, false);
-  replica.state.cluster_version = is_old ? ClusterVersion::k1_0 : ClusterVersion::k1_1;
   replica.run("RPUSH list a b");
   replica.run("SORT list BY nosort DESC STORE sorted");
-  CHECK(replica.run("LPOS sorted a") == (is_old ? ":0" : ":1"));
+  CHECK(replica.run("LPOS sorted a") == ":1");
   replica.run("XADD stream 5-3-* a 1");
-  CHECK(replica.run("XLEN stream") == (is_old ? ":1" : ":0"));
+  CHECK(replica.run("XLEN stream") == ":0");
   replica.run("INCRBYFLOAT tiny 1e-9999999999");
   replica.run("HINCRBYFLOAT one field 1" + std::string(401, '0') + "e-401");
-  CHECK(replica.run("EXISTS tiny one") == (is_old ? ":2" : ":0"));
+  CHECK(replica.run("EXISTS tiny one") == ":0");
 }
 
 TEST_CASE("each command is in the log of a release, or names a later version", "[kv][version]") {
@@ -108,9 +106,8 @@ TEST_CASE("each command is in the log of a release, or names a later version", "
     for (const Command& command :
          parent.subcommands.empty() ? CommandTable(&parent, 1) : parent.subcommands) {
       const bool can_be_logged =
-          command.is_write() ||
-          (command.is_read() && command.is_allowed_in_transaction(kLastRelease) &&
-           !command.has_flag(kNotQueuedInMulti));
+          command.is_write() || (command.is_read() && !command.has_flag(kNoMulti) &&
+                                 !command.has_flag(kNotQueuedInMulti));
       if (can_be_logged && command.min_cluster_version <= kLastRelease &&
           !logged.contains(&command))
         without_first_version.push_back(command.name);
