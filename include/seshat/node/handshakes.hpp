@@ -40,7 +40,7 @@ class Handshakes {
   [[nodiscard]] bool is_outdated(const Hello& hello, const std::optional<Hello>& known) const;
   void answer(const Hello& hello, const SendReply& send_reply);
   void refuse_outdated(const Hello& hello, const SendReply& send_reply);
-  void refuse_copy(const Hello& hello, bool is_certain, const SendReply& send_reply);
+  void refuse_copy(const Hello& hello, const SendReply& send_reply);
   void stop_as_copy(const std::string& reason);
   void reconnect_as_outdated(NodeId refusing_peer);
   void log_refused_peer(const Hello& hello, const std::string& reason);
@@ -63,13 +63,10 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
   const auto on_reply = [this, hello, send_reply, must_answer](const Result<CallReply>& reply) {
     const bool is_copy = reply && reply->hello && !reply->hello->is_outdated &&
                          are_different_runs(*reply->hello, hello);
-    // Release 1.1 does not say who answers. Such an answer is not from a process with a run id.
-    const bool may_be_copy =
-        reply && !reply->hello && reply->status == CallStatus::kRefused && hello.run_id != 0;
     const bool lacks_name =
         must_answer && !(reply && reply->hello && reply->hello->run_id == hello.run_id);
-    environment_.post([this, hello, send_reply, is_copy, may_be_copy, lacks_name] {
-      if (is_copy || may_be_copy) return refuse_copy(hello, is_copy, send_reply);
+    environment_.post([this, hello, send_reply, is_copy, lacks_name] {
+      if (is_copy) return refuse_copy(hello, send_reply);
       if (lacks_name) return refuse_outdated(hello, send_reply);
       answer(hello, send_reply);
     });
@@ -98,15 +95,13 @@ inline void Handshakes::refuse_outdated(const Hello& hello, const SendReply& sen
       {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_outdated = true});
 }
 
-inline void Handshakes::refuse_copy(const Hello& hello, bool is_certain,
-                                    const SendReply& send_reply) {
+inline void Handshakes::refuse_copy(const Hello& hello, const SendReply& send_reply) {
   const std::string reason =
       "another process already runs as node " + std::to_string(hello.node_id.value) + " at " +
       membership_.peer_addr(hello.node_id) + ", so this one has a copy of its data";
   log_refused_peer(hello, reason);
-  send_reply({.reason = reason,
-              .receiver_hello = member_.make_local_hello(),
-              .is_dialer_copy = is_certain});
+  send_reply(
+      {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_copy = true});
 }
 
 inline void Handshakes::answer(const Hello& hello, const SendReply& send_reply) {

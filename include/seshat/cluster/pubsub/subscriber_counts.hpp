@@ -11,7 +11,7 @@
 //   a peer connects ───────────────┴──── kAllCounts{version} ──────> replaces its copy
 //
 // A body is a list of protobuf fields. Field 1 is a SubscriptionKind byte and a name. Field 2
-// follows it, and is the number of subscribers. Release 1.1 ignores these messages.
+// follows it, and is the number of subscribers.
 //
 // Guarantees: A node that has ever had subscribers sends a new version each second, so a peer
 //             notices a lost message. A late peer is not awaited again until it answers.
