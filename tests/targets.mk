@@ -65,7 +65,7 @@ $(CURDIR)/build/releases/%/seshat:
 .PHONY: upgrade-test
 upgrade-test: $(DAEMON) $(CLUSTER_BIN) $(SESHAT_LAST_RELEASE)
 	@SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(TEST_ENV) $(CLUSTER_BIN) $(or $(TEST_ARG),'[.upgrade]')
-	@$(if $(TEST),,SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(call long_tests,tests/sql/releases_test.py tests/security))
+	@$(if $(TEST),,SESHAT_LAST_RELEASE=$(SESHAT_LAST_RELEASE) $(call long_tests,tests/compat tests/sql/releases_test.py tests/security))
 
 # SESHAT_BIN=FILE measures a daemon that was built elsewhere.
 .PHONY: bench
@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging backup clients fuzz hosts install learn monitoring order page readme redis security service shards sql
+SHORT_SUITES := aging backup clients compat fuzz hosts install learn monitoring order page readme redis security service shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)

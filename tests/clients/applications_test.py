@@ -64,9 +64,8 @@ def test_config_set_raises_the_size_of_requests_for_connected_clients(start_clus
     assert all(ask(node.port, "STRLEN", "large") == (":", len(value)) for node in cluster.running())
 
 
-@pytest.mark.parametrize("flag", ["--cluster.auto_upgrade=false", "--limits.max_memory_per_write_mb=16"])
-def test_a_node_refuses_a_request_that_another_node_could_not_take(start_cluster, flag):
-    client = Connection(start_cluster(1, "--storage.memory_mb=512", flag).await_writer().port)
+def test_a_node_refuses_a_request_that_another_node_could_not_take(start_cluster):
+    client = Connection(start_cluster(1, "--storage.memory_mb=512", "--limits.max_memory_per_write_mb=16").await_writer().port)
     assert client.call("CONFIG", "SET", "limits.max_request_size_bytes", 64 << 20) == OK
     assert "too large for another node" in plain(client.call("RPUSH", "list", *["x" * 60_000] * 400))
     assert b"too large for another node" in client.read_all([("MULTI",), *[("SET", "k", "x" * 60_000)] * 400, ("EXEC",)])
@@ -100,11 +99,6 @@ def test_a_high_limit_for_steps_does_not_lift_the_limits_for_memory(connect):
     assert is_error(client.call("EVAL", "local a, b = {}, {} for i = 1, 2000 do a[i], b[i] = 1, a end return b", 0))
     pid = re.search(rb"process_id:(\d+)", client.call("INFO")[1])[1].decode()
     assert peak_mb(pid) < 300
-
-
-def test_the_profile_raises_the_steps_only_with_the_version_1_1(start_cluster):
-    node = start_cluster(1, "--applications", "--cluster.auto_upgrade=false").await_writer()
-    assert "limits.max_steps_per_write" in plain(ask(node.port, "EVAL", "for i = 1, 4e7 do end return 'done'", 0))
 
 
 def test_a_refusal_is_logged_and_counted_and_config_set_ends_it(start_cluster):

@@ -97,8 +97,9 @@ void check_usable(const std::string& name) {
   report(name, ": served, compacted, replicated, and served again");
 }
 
-TEST_CASE("data that 1.0.0 has upgraded can be served, compacted and replicated", "[compat]") {
-  check_usable("1.0.0-upgraded");
+TEST_CASE("data that each release has upgraded can be served, compacted and replicated",
+          "[compat]") {
+  check_usable("1.2.0-upgraded");
 }
 
 }  // namespace

@@ -41,7 +41,7 @@ struct Options {
         refusals((c & 4) != 0),
         many_shards((c & 8) != 0),
         tight((c & 16) != 0),
-        cluster_version((c & 32) != 0 ? ClusterVersion::k1_0 : ClusterVersion::kNewest) {}
+        cluster_version((c & 32) != 0 ? ClusterVersion::kPrevious : ClusterVersion::kNewest) {}
   [[nodiscard]] bool harmless() const { return !refusals && !many_shards && !tight; }
 
   bool lease_comes_and_goes;
@@ -389,10 +389,6 @@ class Model {
       if (name == "exec") queued_.reset();
       // A script that fails keeps its earlier writes.
       if (name.starts_with("eval") || name == "fcall") knows_all_ = false;
-      // At cluster version 1.0, a flush may succeed in only some shards. Its error must say so.
-      if (name.starts_with("flush") && options_.cluster_version == ClusterVersion::k1_0 &&
-          reply.text.starts_with("ERR outcome unknown"))
-        knows_all_ = false;
       return;
     }
     if (name == "exec" && queued_) {

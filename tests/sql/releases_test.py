@@ -1,12 +1,16 @@
 """Data, backups and nodes of releases since 1.0.0, with shards, SQL and users (tests/compat/README.md)."""
 
 import contextlib
+import hashlib
 import os
 import shlex
+import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
+from nodes import newest_cluster_version
 from resp import Connection, plain
 
 from .administrator_test import SCHEMAS, TABLES
@@ -15,8 +19,11 @@ from .cluster import ADMIN, SESHAT, WITH_ADMIN, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
 from .users_test import PASSWORD, add
 
+LAST_RELEASE = os.environ.get("SESHAT_LAST_RELEASE")
+needs_last_release = pytest.mark.skipif(not LAST_RELEASE, reason="run it with `make upgrade-test`")
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
 RELEASES = ["1.0.0", "1.1.0", "1.2.0"]
+UPGRADED_RELEASES = RELEASES[2:]  # this program starts on their data
 BACKUPS_WITH_SQL = RELEASES[:2]  # SQL adds 7 MB, so add a release only if it changes that part of the format
 SEPARATE = b"a string with a row of its own" * 200
 YEAR_2200 = 7258118400
@@ -117,18 +124,28 @@ def restore(node, has_sql):
     node.start()
 
 
+def check_refused(node, release):
+    def files():
+        return {path: hashlib.sha1(path.read_bytes()).digest() for path in node.data.rglob("*") if path.is_file()}
+
+    before = files()
+    same(node.start().process.wait(60), 1)
+    contains(node.log.read_text(), f"it was written by seshat {release}. This release upgrades only from 1.2")
+    same(files(), before)
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_data_of_releases(release):
-    """the data and the backup of each release have all their keys, shards and tables"""
+    """the backup of each release has all its keys, shards and tables, and so has the data of the last release"""
     with Cluster(1, starts=False) as cluster:
         node = cluster.nodes[0]
         has_sql = node.settings["sql.enabled"] = unpack(release, node)
         cluster.write_configs()
-        node.start()
-        for is_restored in False, True:
+        if release not in UPGRADED_RELEASES:
+            check_refused(node, release)
+        for is_restored in [False, True] if release in UPGRADED_RELEASES else [True]:
             has_tables = has_sql and (not is_restored or release in BACKUPS_WITH_SQL)
-            if is_restored:
-                restore(node, has_tables)
+            restore(node, has_tables) if is_restored else node.start()
             check(cluster) if has_tables else check_keys(node)
             if release in RELEASES[2:]:
                 same([node.redis("GET", key) for key in ("separate", "unflushed")], [SEPARATE] * 2)
@@ -136,40 +153,107 @@ def test_data_of_releases(release):
                     same(plain(replies(node, ["CONFIG GET notify-keyspace-events"])[0])[1], "xE")
             if release != "1.0.0":
                 same(node.redis("GET", "paged"), bytes(50_000) + b"end")
-            if release != "1.0.0" or not is_restored:  # a backup of 1.0 has no users
+            if release != "1.0.0":  # a backup of 1.0 has no users
                 same(node.redis("AUTH", "ann", "secret"), b"OK")
     if not has_sql:
         print(f"    only the keys of {release} were checked: its tables need another major version of PostgreSQL")
 
 
 @pytest.mark.long
+@needs_last_release
+@pytest.mark.parametrize("release", [release for release in RELEASES if release not in UPGRADED_RELEASES])
+def test_older_data_is_upgraded_in_two_steps(release):
+    with Cluster(1, starts=False) as cluster:
+        node = cluster.nodes[0]
+        has_sql = node.settings["sql.enabled"] = unpack(release, node)
+        cluster.write_configs()
+        for program, version in (LAST_RELEASE, "1.2"), (SESHAT, newest_cluster_version()):
+            node.command[0] = program
+            restart(node) if node.runs() else node.start()
+            require(lambda version=version: versions_of(cluster) == {version}, "the version has risen")
+        check(cluster) if has_sql else check_keys(node)
+
+
+def versions_of(cluster):
+    with contextlib.suppress(OSError):
+        return {node.redis("INFO", "raft").split(b"raft_cluster_version:")[1].split()[0].decode() for node in cluster.nodes}
+    return set()
+
+
+class Counters(threading.Thread):
+    """Increments keys of all shards in one transaction, through each node in turn. Use it with `with`."""
+
+    KEYS = tuple(f"counter:{n}" for n in range(12))
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.cluster, self.stops, self.attempts, self.results = cluster, threading.Event(), 0, []
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, error, *_):
+        self.stops.set()
+        self.join(60)
+        if error:
+            return
+        self.results.append([int(plain(value)) + 1 for value in self.cluster.nodes[0].redis("MGET", *self.KEYS)])
+        same([result for result in self.results if len(set(result)) != 1], [])  # each transaction was atomic
+        counts = [result[0] for result in self.results]
+        same(counts, sorted(set(counts)))  # none was lost
+        assert counts[-1] - 1 <= self.attempts, "a transaction ran twice"
+
+    def run(self):
+        while not self.stops.wait(0.01):
+            for node in self.cluster.nodes:
+                with contextlib.suppress(OSError), contextlib.closing(Connection(node.port)) as client:
+                    for command in ["SESHAT.FORWARD"], ["MULTI"], *(["INCR", key] for key in self.KEYS):
+                        client.call(*command)
+                    self.attempts += 1
+                    if (reply := client.call("EXEC"))[0] == "*":
+                        self.results.append(plain(reply))
+
+    def await_commit(self):
+        count = len(self.results)
+        require(lambda: len(self.results) > count + 20, "transactions continue")
+
+
+@pytest.mark.long
 @pytest.mark.alone
-@pytest.mark.skipif("SESHAT_LAST_RELEASE" not in os.environ, reason="run it with `make upgrade-test`")
+@needs_last_release
 def test_upgrade(start_cluster):
-    """three nodes of the last release with shards and SQL are upgraded, go back, and are upgraded again, while a client commits"""
+    """three nodes of the last release with shards and SQL are upgraded under load, go back while the version is held, and are upgraded again"""
     cluster = start_cluster(3, {**CALM, "cluster.shards": 2}, starts=False)
     for node in cluster.nodes:
-        node.command[0] = os.environ["SESHAT_LAST_RELEASE"]
+        node.command[0] = LAST_RELEASE
         node.start()
     fill(cluster.await_healthy())
-    with Writer(cluster) as writer:
-        for program, holds in (SESHAT, True), (os.environ["SESHAT_LAST_RELEASE"], False), (SESHAT, False):
+    with Writer(cluster) as writer, Counters(cluster) as counters:
+        for program, holds, version in (SESHAT, True, "1.2"), (LAST_RELEASE, False, "1.2"), (SESHAT, False, newest_cluster_version()):
             for node in cluster.nodes:
                 node.command = [program, "--config", node.config, *["--cluster.auto_upgrade=false"] * holds]
                 restart(node)
                 writer.await_commit()
+                counters.await_commit()
                 check_keys(node)
-        require(lambda: all(node.count("version has risen") for node in cluster.nodes), "the cluster's version has risen")
+            require(lambda version=version: versions_of(cluster) == {version}, f"the cluster's version is {version}")
         writer.await_commit()
+        counters.await_commit()
+        node.stop(signal.SIGTERM)
+        node.command[0] = LAST_RELEASE
+        same(node.start().process.wait(60), 1)  # the way back is closed
+        node.command[0] = SESHAT
+        node.start()
     same(check(cluster).redis("AUTH", "ann", "secret"), b"OK")
 
 
 @pytest.mark.long
-@pytest.mark.skipif("SESHAT_LAST_RELEASE" not in os.environ, reason="run it with `make upgrade-test`")
+@needs_last_release
 def test_users_of_the_last_release(start_cluster):
-    """users, their extensions and their keys work after an upgrade and on the way back; unused schemas go when the version rises"""
+    """users, their extensions and their keys work after an upgrade and on the way back, and unused databases have no schema"""
     cluster = start_cluster(1, starts=False)
-    node, old = cluster.nodes[0], os.environ["SESHAT_LAST_RELEASE"]
+    node, old = cluster.nodes[0], LAST_RELEASE
     node.command[0] = old
     node.start()
     app, shop = add(cluster.primary(), "user", "app"), add(node, "user", "shop")

@@ -35,8 +35,6 @@ TEST_CASE("SET and DEL in database 0 are operations of version 1, all else is of
   CHECK(set_nx.type == OperationType::kCommand);
   CHECK(set_nx.arguments == Words{"SET", "k", "v", "NX"});
   CHECK(set_nx.max_value_size_bytes == kv::Limits{}.max_value_size_bytes);
-  CHECK(min_operation_version(set.type) == 1);
-  CHECK(min_operation_version(set_nx.type) == 4);
   for (const Operation& operation :
        {operation_of({"SET", "k", "v"}, 1), operation_of({"DEL", "k"}, 1),
         operation_of({"flushall"}, 1), operation_of({"incr", "k"}, 1)}) {

@@ -136,12 +136,12 @@ TEST_CASE("a data directory that does not fit the node is found", "[cli][doctor]
 
 TEST_CASE("before an upgrade, it is said whether there is a way back", "[cli][doctor]") {
   const std::string now(kVersion);
-  CHECK_THAT(shown(cli::check_data_version("1.0.0")), ContainsSubstring("cluster.auto_upgrade"));
+  CHECK_THAT(shown(cli::check_data_version("1.2.0")), ContainsSubstring("cluster.auto_upgrade"));
   CHECK(cli::check_data_version(now).empty());
   CHECK_THAT(shown(cli::check_data_version("99.0.0")),
              StartsWith("PROBLEM  the data was written by seshat 99.0.0, and this program is"));
   const Config config;
-  CHECK_THAT(shown(cli::diagnose(Result<StoppedNodeSummary>(stopped("1.0.0")), config)),
+  CHECK_THAT(shown(cli::diagnose(Result<StoppedNodeSummary>(stopped("1.2.0")), config)),
              ContainsSubstring("You can go back until"));
 }
 

@@ -64,6 +64,7 @@ CallReply welcome() {
   CallReply reply = says(CallStatus::kAccepted);
   reply.membership.emplace();
   reply.membership->cluster_id = "c1";
+  reply.membership->version = record_format_version(ClusterVersion::kPrevious);
   return reply;
 }
 
@@ -84,6 +85,16 @@ TEST_CASE("a node says who it is, and is let in by the leader", "[joining]") {
   CHECK(town.requests[0].join->hello.addr == "node-4:7379");
   town.run_for(joining, 20'000);
   CHECK(town.asked.size() == 1);  // that was it
+}
+
+TEST_CASE("a node does not join a cluster from before the previous release", "[joining]") {
+  Town town;
+  town.says["a"] = welcome();
+  --town.says["a"].membership->version;
+  ClusterJoiner joining("a", town.ask());
+  town.tick(joining);
+  CHECK_FALSE(joining.membership());
+  CHECK(joining.fatal_error().value().ends_with(upgrade_advice()));
 }
 
 TEST_CASE("who does not lead says who does, and that one is asked at once", "[joining]") {

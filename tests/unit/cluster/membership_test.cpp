@@ -90,12 +90,14 @@ Hello joiner(std::uint64_t id, std::uint64_t incarnation = 0) {
 TEST_CASE("the cluster's version rises only when all members are connected and accept it",
           "[membership]") {
   Membership one = node(1);
-  one.set_record(record_of({1, 2, 3}));
+  ClusterMembership record = record_of({1, 2, 3});
+  record.version = record_format_version(ClusterVersion::kPrevious);
+  one.set_record(record);
   const auto all = [](NodeId) { return true; };
   one.on_peer_accepted(hello_of(2));
   CHECK_FALSE(one.membership_with_upgraded_version(all));  // node 3 is unknown
   Hello old = hello_of(3);
-  old.max_record_version = record_format_version(ClusterVersion::k1_0);
+  old.max_record_version = record_format_version(ClusterVersion::kPrevious);
   Hello holding = hello_of(3);
   holding.blocks_version_upgrade = true;
   for (const Hello& hello : {old, holding}) {
@@ -109,6 +111,37 @@ TEST_CASE("the cluster's version rises only when all members are connected and a
   CHECK(one.cluster_version() == ClusterVersion::kNewest);
   CHECK_THAT(one.why_peer_is_refused(old).value(),
              ContainsSubstring("older than the cluster's version"));
+}
+
+TEST_CASE("a new cluster has the newest version, unless a founder is older or holds it",
+          "[membership]") {
+  const auto first_version = [](const Membership::LocalNodeInfo& self, const Hello& founder) {
+    Membership leader(self, addresses());
+    leader.on_peer_accepted(founder);
+    return leader.next_record_to_propose("c1", 1)->cluster_version();
+  };
+  Hello old = hello_of(2);
+  old.max_record_version = record_format_version(ClusterVersion::kPrevious);
+  Membership::LocalNodeInfo holding = self_of(3);
+  holding.blocks_version_upgrade = true;
+  CHECK(first_version(self_of(1), hello_of(2)) == ClusterVersion::kNewest);
+  CHECK(first_version(self_of(1), old) == ClusterVersion::kPrevious);
+  CHECK(first_version(self_of(1), holding) == ClusterVersion::kPrevious);
+  CHECK(first_version(holding, hello_of(2)) == ClusterVersion::kPrevious);
+}
+
+TEST_CASE("a record of the version 1.0 does not bring back its rules, and is raised",
+          "[membership]") {
+  Membership one = node(1);
+  CHECK(one.cluster_version() == ClusterVersion::kPrevious);
+  one.set_record(record_of({1, 2, 3}));
+  CHECK(one.cluster_version() == ClusterVersion::kPrevious);
+  Hello holding = hello_of(3);
+  holding.blocks_version_upgrade = true;
+  for (const Hello& hello : {hello_of(2), holding}) one.on_peer_accepted(hello);
+  CHECK(
+      one.membership_with_upgraded_version([](NodeId) { return true; }).value().cluster_version() ==
+      ClusterVersion::kPrevious);
 }
 
 // ---- A small cluster: what node.hpp does with Membership, with elections in one step ------------
@@ -280,9 +313,11 @@ TEST_CASE("what is wrong with a peer is said, and what to do", "[membership]") {
   other_protocol.min_protocol_version = 99;
   other_protocol.max_protocol_version = 99;
   CHECK_THAT(*node(1).why_peer_is_refused(other_protocol),
-             StartsWith("node 2 speaks peer protocol 99 to 99, this node 6 to " +
+             StartsWith("node 2 speaks peer protocol 99 to 99, this node " +
+                        std::to_string(kMinPeerProtocolVersion) + " to " +
                         std::to_string(kMaxPeerProtocolVersion)));
-  other_protocol.min_protocol_version = other_protocol.max_protocol_version = 2;
+  other_protocol.min_protocol_version = other_protocol.max_protocol_version =
+      kMinPeerProtocolVersion - 1;
   CHECK_THAT(*node(1).why_peer_is_refused(other_protocol), EndsWith("at most one release apart"));
   CHECK_THAT(*node(1).why_peer_is_refused(hello_of(1, 7)),
              StartsWith("node 1 has the same node.id"));

@@ -80,8 +80,9 @@ TEST_CASE("a node alone may get another address, one that joins may ask another 
 }
 
 TEST_CASE("a directory whose upgrade to 1.0 has failed is refused", "[founding]") {
-  CHECK(reconcile_origin_with_settings(past({}), settings(kThree)).error().text ==
-        kDataTooOldError);
+  CHECK(reconcile_origin_with_settings(past({}), settings(kThree))
+            .error()
+            .text.ends_with(upgrade_advice()));
 }
 
 }  // namespace seshat::origin_test

@@ -523,7 +523,8 @@ TEST_CASE("the version comes first, so that every later seshat finds it", "[code
     if (std::string_view(s.name) == "frame") continue;  // has one in its Hello
     INFO(s.name);
     const std::string_view name = s.name;
-    const int version = name == "state" || name == "entries" ? 6 : 1;
+    int version = name == "state" || name == "entries" ? 6 : 1;
+    if (name == "operation") version = operation_format_version(ClusterVersion::kPrevious);
     CHECK(s.bytes.substr(0, 2) == bytes_of({0x08, version}));
   }
 }

@@ -77,11 +77,10 @@ TEST_CASE("the newest cluster version has the name of this release", "[format]")
 }
 
 TEST_CASE("the formats of past releases keep their numbers", "[format]") {
-  CHECK(record_format_version(ClusterVersion::k1_0) == 6);
-  CHECK(record_format_version(ClusterVersion::k1_1) == 7);
-  CHECK(operation_format_version(ClusterVersion::k1_0) == 5);
-  CHECK(operation_format_version(ClusterVersion::k1_1) == 6);
-  CHECK(kMinPeerProtocolVersion == 6);
+  CHECK(record_format_version(ClusterVersion{}) == 6);
+  CHECK(record_format_version(ClusterVersion::k1_2) == 8);
+  CHECK(operation_format_version(ClusterVersion::k1_2) == 7);
+  CHECK(peer_protocol_version(ClusterVersion::k1_2) == 8);
 }
 
 }  // namespace seshat::releases_test

@@ -244,7 +244,7 @@ std::string nanopb_field(const StoredValue& value) {
 
 std::string nanopb_field(const Operation& operation) {
   return protobuf::encode<proto::Operation>(
-      Versioned<Operation>{operation, min_operation_version(operation.type)});
+      Versioned<Operation>{operation, operation_format_version(operation.cluster_version)});
 }
 
 std::string nanopb_field(const std::vector<raft::Entry>& entries) {

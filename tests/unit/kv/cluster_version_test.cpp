@@ -1,4 +1,4 @@
-// What entries do since the cluster version 1.1, and did before.
+// How the cluster's version decides what an entry does, and which entries are too old.
 #include "seshat/format/cluster_version.hpp"
 
 #include <cstdint>
@@ -7,12 +7,17 @@
 #include "seshat/kv.hpp"
 #include "seshat/kv/dumps.hpp"
 #include "support/catch.hpp"
+#include "support/memory_store.hpp"
 #include "support/script_replica.hpp"
 
 namespace seshat::cluster_version_test {
 namespace {
 
+using Catch::Matchers::ContainsSubstring;
 using tests::ScriptReplica;
+
+constexpr auto kTooOld =
+    static_cast<ClusterVersion>(static_cast<int>(ClusterVersion::kPrevious) - 1);
 
 // A payload of 12 kB whose string has 1 MB. As a listpack, it has half a million elements.
 std::string bomb(char type) {
@@ -27,16 +32,16 @@ std::string bomb(char type) {
   return payload;
 }
 
-std::uint64_t steps_of(ClusterVersion version, const ScriptReplica::Words& command) {
-  ScriptReplica replica;
-  replica.cluster_version = version;
-  replica.apply(command);
-  return replica.machine.total_work_in_lua_steps();
+raft::Entry entry_with(std::uint64_t index, ClusterVersion version) {
+  Operation operation{OperationType::kSet, 1, {"k", "v"}};
+  operation.cluster_version = version;
+  return {Term{1}, Index{index}, raft::EntryType::kNormal,
+          std::make_shared<const std::string>(codec::encode(operation))};
 }
 
 }  // namespace
 
-TEST_CASE("work that had too few steps counts since 1.1", "[kv][version]") {
+TEST_CASE("unpacking a payload and copying a pattern count as work", "[kv][version]") {
   const std::string restore = "redis.pcall('RESTORE', 'k', 1, ARGV[1], 'ABSTTL')";
   const ScriptReplica::Words command = GENERATE_COPY(values<ScriptReplica::Words>({
       {"EVAL", restore, "0", bomb(20)},
@@ -45,7 +50,9 @@ TEST_CASE("work that had too few steps counts since 1.1", "[kv][version]") {
       {"EVAL", "for i = 1, 1000 do ('b'):match(ARGV[1]) end", "0", std::string(500'000, 'a')},
   }));
   INFO(command[1]);
-  CHECK(steps_of(ClusterVersion::k1_1, command) > 10 * steps_of(ClusterVersion::k1_0, command));
+  ScriptReplica replica;
+  replica.apply(command);
+  CHECK(replica.machine.total_work_in_lua_steps() > 100'000);
 }
 
 TEST_CASE("the event loop leaves a large payload to the log entry", "[kv][version]") {
@@ -57,25 +64,65 @@ TEST_CASE("the event loop leaves a large payload to the log entry", "[kv][versio
 
 TEST_CASE("scripts see neither commands nor subcommands of a later version", "[kv][version]") {
   const auto parts = std::to_array<Command>(
-      {{.name = "old|old"}, {.name = "old|new", .min_cluster_version = ClusterVersion::k1_1}});
+      {{.name = "old|old"}, {.name = "old|new", .min_cluster_version = ClusterVersion::kNewest}});
   const auto table =
       std::to_array<Command>({{.name = "old", .subcommands = parts},
-                              {.name = "new", .min_cluster_version = ClusterVersion::k1_1}});
-  const CommandIndex before({table}, ClusterVersion::k1_0);
-  const CommandIndex after({table}, ClusterVersion::k1_1);
+                              {.name = "new", .min_cluster_version = ClusterVersion::kNewest}});
+  const CommandIndex before({table}, ClusterVersion::kPrevious);
+  const CommandIndex after({table}, ClusterVersion::kNewest);
   CHECK((before.find("new") == nullptr && before.find("old")->subcommands.size() == 1));
   CHECK((after.find("new") != nullptr && after.find("old")->subcommands.size() == 2));
 }
 
 TEST_CASE("the version of a state never falls, and survives a restart", "[kv][version]") {
   ScriptReplica replica;
-  for (const auto& [stamp, version] : {std::pair(ClusterVersion::k1_0, ClusterVersion::k1_0),
-                                       std::pair(ClusterVersion::k1_1, ClusterVersion::k1_1),
-                                       std::pair(ClusterVersion::k1_0, ClusterVersion::k1_1)}) {
+  using enum ClusterVersion;
+  for (const auto& [stamp, version] :
+       {std::pair(kPrevious, kPrevious), std::pair(kTooOld, kPrevious), std::pair(kNewest, kNewest),
+        std::pair(kPrevious, kNewest)}) {
     replica.cluster_version = stamp;
     replica.apply({"INCR", "n"});
     CHECK(replica.machine.load_state(replica.map)->cluster_version == version);
   }
+}
+
+TEST_CASE("an entry from before the previous release is never applied", "[kv][version]") {
+  ScriptReplica replica;
+  replica.cluster_version = GENERATE(ClusterVersion{}, kTooOld);
+  const auto outcomes = replica.try_to_apply({"INCR", "n"}, {});
+  REQUIRE_FALSE(outcomes);
+  CHECK_THAT(outcomes.error().text, ContainsSubstring("with seshat " + previous_release()));
+  CHECK(replica.map.bytes.empty());
+}
+
+TEST_CASE("an old entry is refused only until the state has a later version", "[kv][version]") {
+  ScriptReplica replica;
+  const std::vector<raft::Entry> entries = {{Term{1}, Index{1}, raft::EntryType::kNoOp, nullptr},
+                                            entry_with(2, kTooOld),
+                                            entry_with(3, ClusterVersion::kPrevious)};
+  CHECK(find_too_old_entry(entries, Index{1}, replica.machine.applied_version()) == Index{2});
+  CHECK_FALSE(find_too_old_entry(entries, Index{2},
+                                 replica.machine.applied_version()));  // a late duplicate
+  replica.apply({"INCR", "n"});
+  replica.machine.on_batch_visible();
+  CHECK_FALSE(find_too_old_entry(entries, Index{1}, replica.machine.applied_version()));
+}
+
+TEST_CASE("a shard does not start with a prepared transaction that is too old", "[kv][version]") {
+  using Kind = CommitStep::Kind;
+  const Kind kind = GENERATE(Kind::kPrepare, Kind::kCommit);
+  const ClusterVersion version = GENERATE(as<ClusterVersion>{}, kTooOld, ClusterVersion::kPrevious);
+  CommitStep step;
+  step.kind = kind;
+  const std::string encoded_step = protobuf::encode<proto::CommitStep>(step);
+  Operation operation{OperationType::kCommitStep, 1, {encoded_step}};
+  operation.cluster_version = version;
+  ScriptReplica replica;
+  replica.map.bytes[transaction_row_key(step.id)] = protobuf::encode<proto::TransactionRow>(
+      TransactionRow{Index{1}, 1, codec::encode(operation)});
+  const auto state = replica.machine.load_state(tests::ScannedMap(replica.map));
+  REQUIRE(!state == (kind == Kind::kPrepare && version == kTooOld));
+  if (!state) CHECK_THAT(state.error().text, ContainsSubstring("a transaction is not finished"));
 }
 
 }  // namespace seshat::cluster_version_test

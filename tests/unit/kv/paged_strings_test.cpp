@@ -13,11 +13,7 @@ namespace {
 using collections::kGarbageMarkerPrefix;
 using collections::kPageRowPrefix;
 
-struct Replica : tests::CommandReplica {
-  explicit Replica(ClusterVersion version = ClusterVersion::kNewest) {
-    state.cluster_version = version;
-  }
-};
+using Replica = tests::CommandReplica;
 
 // Calls `before_page` before it reads a page.
 struct WatchedMap final : OrderedMap {
@@ -65,21 +61,32 @@ std::string random_command(std::mt19937& random) {
   return line;
 }
 
+// Writes the strings again in one piece, so that they have no pages.
+void remove_pages(Replica& replica) {
+  for (const std::string key : {"a", "b", "c"}) {
+    const std::string reply = replica.apply({"GET", key});
+    if (!reply.starts_with('$')) continue;
+    const std::size_t start = reply.find('\n') + 1;
+    replica.apply({"SET", key, reply.substr(start, reply.size() - start - 2), "KEEPTTL"});
+  }
+}
+
 }  // namespace
 
-TEST_CASE("commands reply the same with pages as in 1.0, which has none", "[strings][commands]") {
+TEST_CASE("commands reply the same for a string with pages as for one without",
+          "[strings][commands]") {
   Replica paged;
-  Replica old(ClusterVersion::k1_0);
+  Replica whole;
   for (const char* line : {"RPUSH list a b c", "SET short text"})
-    CHECK(paged.run(line) == old.run(line));
+    CHECK(paged.run(line) == whole.run(line));
   std::mt19937 random(1);
   for (int i = 0; i < 10'000; ++i) {
     const std::string line = random_command(random);
     INFO("command " << i << ": " << line.substr(0, 80));
-    REQUIRE((paged.run(line) == old.run(line)));
+    REQUIRE((paged.run(line) == whole.run(line)));
+    remove_pages(whole);
   }
   CHECK(paged.rows(kPageRowPrefix) > 1000);
-  CHECK(old.rows(kPageRowPrefix) == 0);
 }
 
 TEST_CASE("a comparison reads only the pages that it needs", "[strings]") {
@@ -147,12 +154,9 @@ TEST_CASE("a read of pages gives no reply if it can't be trusted", "[strings]") 
   }
 }
 
-TEST_CASE("a large string has a row of its own since 1.2, which ends with its key", "[strings]") {
-  Replica r(ClusterVersion::k1_1);
+TEST_CASE("a large string has a row of its own, which ends with its key", "[strings]") {
+  Replica r;
   const std::string text(5000, 'x');
-  r.run("SET b " + text);
-  CHECK(r.rows(kPageRowPrefix) == 0);
-  r.state.cluster_version = ClusterVersion::k1_2;
   for (const std::string& line : {"SET b " + text, "SET b y" + text, std::string("RENAME b a")}) {
     r.run(line);
     CHECK(r.rows(kPageRowPrefix) == 1);

@@ -319,32 +319,27 @@ TEST_CASE("COMMAND counts steps for the commands that it looks at", "[scripts]")
   CHECK(lists("10").empty());  // too long for the event loop
 }
 
-TEST_CASE("similar texts cost no more than others, except in entries of 1.0", "[scripts]") {
+TEST_CASE("similar texts cost no more than others", "[scripts]") {
   const std::string body =
       "local seen, n = {}, 0 for i = 100000, 105000 do seen[i .. ARGV[1]] = i end "
       "for text in pairs(seen) do n = n + 1 end return n";
   const Words eval = {"eval", body, "0", std::string(1000, 'x')};
   Replica r;
-  r.cluster_version = ClusterVersion::k1_0;
-  CHECK(r.apply(eval).kind == Outcome::Kind::kLimitExceeded);
-  r.cluster_version = ClusterVersion::k1_1;
   CHECK(r.run(eval) == ":5001\r\n");
 }
 
 TEST_CASE("os.clock() advances in the same way on every replica", "[scripts]") {
   const Words eval = {"eval", "local n = 0 while os.clock() < 0.001 do n = n + 1 end return n",
                       "0"};
-  Replica first, second, old;
+  Replica first, second;
   const std::string reply = first.run(eval);
   CHECK(reply.starts_with(':'));
   CHECK(second.try_to_apply(eval, {.awaited_entries = {}, .must_finish_quickly = true})
             ->at(0)
             .reply == reply);
-  old.cluster_version = ClusterVersion::k1_0;
-  CHECK(old.run(eval).find("nonexistent global variable 'os'") != std::string::npos);
 }
 
-TEST_CASE("a limit that Redis does not have undoes the script, except in 1.0", "[scripts]") {
+TEST_CASE("a limit that Redis does not have undoes the script", "[scripts]") {
   const std::pair<std::string, Outcome::Limit> calls[] = {
       {"'set', ('k'):rep(101), 1", Outcome::kKeyTooLarge},
       {"'hset', 'h', 'f', ('v'):rep(1001)", Outcome::kValueTooLarge},
@@ -354,9 +349,7 @@ TEST_CASE("a limit that Redis does not have undoes the script, except in 1.0", "
   for (const auto& [call, limit] : calls) {
     const Words eval = {"eval", "redis.call('incr', 'n') redis.pcall(" + call + ") return 7", "0"};
     Replica r;
-    r.cluster_version = ClusterVersion::k1_0;
-    CHECK(r.run(eval) == ":7\r\n");
-    r.cluster_version = ClusterVersion::k1_1;
+    r.run({"set", "n", "1"});
     CHECK(r.apply(eval).detail_as<Outcome::Limit>() == limit);
     CHECK(r.run({"get", "n"}) == "$1\r\n1\r\n");
   }
@@ -370,7 +363,7 @@ TEST_CASE("a value that grows too large undoes its transaction", "[scripts]") {
   CHECK(r.run({"exists", "k"}) == ":0\r\n");
 }
 
-TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes, since 1.1", "[scripts]") {
+TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes", "[scripts]") {
   const std::uint32_t database = GENERATE(0U, 3U);
   const Words eval = {
       "eval",
@@ -379,10 +372,7 @@ TEST_CASE("KEYS, SCAN and RANDOMKEY in a script see its own changes, since 1.1",
       "return redis.call('keys', '*')[1] .. #redis.call('scan', 0)[2] .. redis.call('randomkey')",
       "0"};
   Replica r;
-  r.cluster_version = ClusterVersion::k1_0;
   r.run({"set", "other", "1"}, 5);
-  CHECK(r.run(eval, database).starts_with("-ERR This Redis command is not allowed from script"));
-  r.cluster_version = ClusterVersion::k1_1;
   CHECK(r.run(eval, database) == "$3\r\nb1b\r\n");
   CHECK(r.apply({"eval", "while true do redis.call('keys', '*') end", "0"})
             .detail_as<Outcome::Limit>() == Outcome::kOutOfSteps);

@@ -126,14 +126,14 @@ TEST_CASE("large values that expire together are removed by several entries", "[
   const std::string value(4 << 20, 'v');
   Replica r;
   for (std::uint64_t i = 0; i < kKeys; ++i) {
-    Operation set;
-    set.type = OperationType::kCommand;
-    set.max_value_size_bytes = value.size();
     const std::string key = std::to_string(i);
-    set.arguments = {"set", key, value, "pxat", "10"};
-    set.max_steps = kMaxSteps;
-    set.cluster_version = ClusterVersion::k1_1;  // which stores a value with its key
-    REQUIRE_FALSE(r.is_too_large(codec::encode(set)));
+    REQUIRE_FALSE(r.is_too_large(command({"set", key, "", "pxat", "10"})));
+    // Releases before 1.2 stored even a large value with its key.
+    std::string row_key;
+    build_value_row_key(0, slot_of(key), key, row_key);
+    StoredValue stored = *codec::decode_stored_value(r.map.bytes.at(row_key));
+    stored.data = value;
+    codec::encode(stored, r.map.bytes.at(row_key));
   }
   ExpiryScheduler expiry;
   int entries = 0;

@@ -96,7 +96,7 @@ TEST_CASE("a leader that finds no successor refuses data before its disk is full
   CHECK(with_free({299, 9000, 9000}).needs_low_disk());
 }
 
-TEST_CASE("a node of release 1.1, which does not report its space, is not paused") {
+TEST_CASE("a node that has not reported its space is not paused") {
   GroupDisks group = with_free({9000, 9000, 0});
   group.disks[kThird] = {.is_low = true, .backlog_bytes = 1};
   CHECK_FALSE(group.should_pause(kThird));

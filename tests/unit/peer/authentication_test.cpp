@@ -21,16 +21,15 @@ Caller caller_with(const std::string& secret, bool is_certificate_derived = true
   return {keys.certificate, is_certificate_derived, keys.proof_for(keys.certificate)};
 }
 
-bool accepts(const PeerCredentials& node, const Caller& caller,
-             ClusterVersion version = ClusterVersion::k1_2) {
-  return static_cast<bool>(node.authenticate(caller, version));
+bool accepts(const PeerCredentials& node, const Caller& caller) {
+  return static_cast<bool>(node.authenticate(caller));
 }
 
 TEST_CASE("a call needs the proof of one of the node's current secrets", "[peer]") {
   CHECK(accepts(node_with({}), {}));
   CHECK(accepts(node_with({"a", "b"}), caller_with("b")));
   CHECK_FALSE(accepts(node_with({"a"}), caller_with("b")));
-  CHECK_FALSE(accepts(node_with({"a"}), {}, ClusterVersion::k1_1));
+  CHECK_FALSE(accepts(node_with({"a"}), {}));
 }
 
 TEST_CASE("a proof is worthless with another certificate, or without one", "[peer]") {
@@ -38,17 +37,14 @@ TEST_CASE("a proof is worthless with another certificate, or without one", "[pee
   REQUIRE(accepts(node_with({"a"}, "PEM"), thief));
   thief.certificate = caller_with("b").certificate;
   CHECK_FALSE(accepts(node_with({"a"}, "PEM"), thief));
-  CHECK_FALSE(accepts(node_with({"a"}), {.proof = thief.proof}, ClusterVersion::k1_1));
+  CHECK_FALSE(accepts(node_with({"a"}), {.proof = thief.proof}));
   CHECK_FALSE(accepts(node_with({"a"}, "PEM"), {.certificate = "malformed"}));
 }
 
-TEST_CASE("the secret itself is accepted and sent only before cluster version 1.2", "[peer]") {
-  CHECK(accepts(node_with({"a", "b"}), {.secret = "b"}, ClusterVersion::k1_1));
-  CHECK_FALSE(accepts(node_with({"a"}), {.secret = "b"}, ClusterVersion::k1_1));
-  CHECK_FALSE(accepts(node_with({}), {.secret = "a"}, ClusterVersion::k1_1));
-  CHECK_FALSE(accepts(node_with({"a"}, "PEM"), {.secret = "a"}, ClusterVersion::k1_1));
-  CHECK_FALSE(accepts(node_with({"a"}), {.secret = "a"}));
-  CHECK_FALSE(node_with({"a"}).allows(AuthMethod::kSentSecret, ClusterVersion::k1_2));
+TEST_CASE("only a node without a secret and a certificate allows plaintext", "[peer]") {
+  CHECK(node_with({}).allows(AuthMethod::kNone));
+  CHECK_FALSE(node_with({"a"}).allows(AuthMethod::kNone));
+  CHECK_FALSE(node_with({}, "PEM").allows(AuthMethod::kNone));
 }
 
 TEST_CASE("only in a transition is the secret or a certificate enough alone", "[peer]") {

@@ -522,15 +522,6 @@ TEST_CASE("messages at the queue's bound are lost and counted") {
   CHECK(link.take_next_frame(size_bytes).value().messages.size() == 10);
 }
 
-TEST_CASE("a node of 1.0 is sent no larger message than its settings provide for") {
-  PeerLink link({.max_configured_message_bytes = 5'000}, 1);
-  const PeerMessage large{{0}, append(1, 2, 1, std::string(6'000, 'v'))};
-  link.on_connected(0, kLargeMessageProtocolVersion - 1);
-  CHECK(link.push(large) == PeerLink::PushResult::kTooLarge);
-  link.on_connected(0);
-  CHECK(link.push(large) == PeerLink::PushResult::kQueued);
-}
-
 TEST_CASE("a message that is too large is dropped and logged, and its stream stays up") {
   Pair pair({.max_message_size_bytes = 1u << 20});
   pair.a->peers->send({0}, append(1, 2, 1, std::string(2u << 20, 'v')));

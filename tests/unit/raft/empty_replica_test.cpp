@@ -66,6 +66,50 @@ TEST_CASE("a leader sends an empty replica a snapshot, although it has the whole
   CHECK_FALSE(node.raft.begin_drop(node.now));
 }
 
+TEST_CASE("a follower asks for a snapshot instead of a committed entry that it refuses") {
+  Solo node(3, left_with({1}, 1));
+  node.raft.refuse_entry(Term{2}, Index{2});
+  node.from(2, 2, append(1, 1, {entry(2, 2)}, 2));
+  node.from(2, 2, append(1, 1, {}, 2));
+  node.sync();
+  const auto replies = node.sent<AppendEntriesReply>();
+  CHECK((replies.size() == 2 && replies[0].second.is_empty && replies[1].second.is_empty));
+  CHECK(node.raft.log().last_index() == Index{1});
+  REQUIRE(node.raft.begin_install(node.now, {Index{2}, Term{2}, {}, {}}));
+  node.raft.installed(node.now);
+  node.from(2, 2, append(2, 2, {entry(3, 2)}, 2));
+  CHECK(node.raft.log().last_index() == Index{3});
+}
+
+TEST_CASE("a follower campaigns against a leader that can't commit without a refused entry") {
+  Solo node(3, left_with({1}, 1));
+  node.raft.refuse_entry(Term{2}, Index{2});
+  for (int i = 0; i < 100; ++i) {
+    node.from(2, 2, append(1, 1, {entry(2, 2)}, 1));
+    node.tick_for(kTickMs);
+    node.sync();
+  }
+  CHECK(asks_for_votes(node));
+  CHECK(node.raft.log().last_index() == Index{1});
+  node.from(3, 3, append(1, 1, {entry(2, 3)}, 1));
+  CHECK(node.raft.log().last_index() == Index{2});
+}
+
+TEST_CASE("a follower that refuses an entry still votes") {
+  Solo node(3, left_with({1}, 1));
+  node.raft.refuse_entry(Term{2}, Index{2});
+  node.from(2, 2, append(1, 1, {entry(2, 2)}, 2));
+  CHECK(votes(node));
+}
+
+TEST_CASE("a refusal ends if the log already has all that the snapshot has") {
+  Solo node(3, left_with({1, 1}, 1));
+  node.raft.refuse_entry(Term{2}, Index{2});
+  node.from(2, 2, InstallSnapshot{{Index{2}, Term{1}, {}, {}}});
+  node.from(2, 2, append(2, 1, {entry(3, 2)}, 2));
+  CHECK(node.raft.log().last_index() == Index{3});
+}
+
 TEST_CASE("a patient leader hands over when its entries are applied") {
   Solo node(3, left_with({1, 1}, 1));
   node.apply = false;

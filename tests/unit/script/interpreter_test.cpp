@@ -126,18 +126,16 @@ TEST_CASE("an instruction or a function that takes long counts as many steps", "
       {"local a = ('ab'):rep(500)", "x = a:upper()", 200},
       {"local a = ('a'):rep(1e5)", "loadstring('', a)", 5000},
       {"local a = ('a'):rep(1e5)", "pcall(function() return _G[a] end)", 5000},
-      {"local t = {}", "t[i] = ('y'):rep(1000) .. i", 1000},  // 1.0 hashes few of their characters
       {"", "coroutine.wrap(function() for j = 1, 100 do x = j ^ 0.5 end end)()", 10'000},
   }));
   constexpr std::uint64_t kTimes = 1000;
   Interpreter lua;
-  if (body.starts_with("t[i]")) lua.set_cluster_version(ClusterVersion::k1_0);
   INFO(body);
   (void)run(lua, "local x " + before + " for i = 1, 1000 do " + body + " end");
   CHECK(lua.last_run_steps() >= kTimes * least_steps);
 }
 
-TEST_CASE("a scan of a long text counts as work from the cluster version 1.1 on", "[script]") {
+TEST_CASE("a scan of a long text counts as work", "[script]") {
   const auto [text, body] = GENERATE(table<std::string, std::string>({
       {"' -0x' .. ('f'):rep(1e5)", "x = a + 0"},
       {"'nan(' .. ('z'):rep(1e5) .. ')'", "x = a + 0"},
@@ -149,12 +147,10 @@ TEST_CASE("a scan of a long text counts as work from the cluster version 1.1 on"
       {"('z'):rep(1e5)", "pcall(struct.unpack, 's', a)"},
       {"'!' .. ('z'):rep(1e5)", "loadstring(a, 'name')"},
   }));
-  const ClusterVersion version = GENERATE(ClusterVersion::k1_0, ClusterVersion::k1_1);
   Interpreter lua;
-  lua.set_cluster_version(version);
   INFO(text + ": " + body);
   CHECK(reply_of(lua, "local a, x = " + text + " for i = 1, 100 do " + body + " end") == "$-1\r\n");
-  CHECK((lua.last_run_steps() >= 100 * 50'000) == (version == ClusterVersion::k1_1));
+  CHECK(lua.last_run_steps() >= 100 * 50'000);
 }
 
 TEST_CASE("a text that only begins like \"inf\" is not charged as a number", "[script]") {
@@ -213,20 +209,33 @@ TEST_CASE("the limit of memory includes what libraries and commands need", "[scr
   CHECK(run(lua, body).stopped == StopReason::kNone);
 }
 
+// Returns short texts whose hashes end with 16 zero bits, so that they share a bucket. Lua hashes a
+// text from its end, and the first two characters can correct these bits.
+std::vector<std::string> texts_with_one_hash(std::size_t count) {
+  std::vector<std::string> texts;
+  for (std::uint32_t number = 10'000'000; texts.size() < count; ++number) {
+    std::string text = "aa" + std::to_string(number);
+    for (; text[1] <= 'z'; ++text[1]) {
+      text[0] = 0;
+      const std::uint32_t hash = script::string_table::hash_of(text, true);
+      if ((hash & 0xff00) != 0 && (hash & 0xff00) != 0xff00) continue;
+      for (text[0] = 'a'; text[0] <= 'z'; ++text[0]) {
+        if ((script::string_table::hash_of(text, true) & 0xffff) == 0) texts.push_back(text);
+      }
+    }
+  }
+  return texts;
+}
+
 // Lua finds names and numbers of the source in hash tables. Without a limit, these two need
 // minutes.
 TEST_CASE("source whose texts or numbers all collide is refused soon", "[script]") {
   Interpreter lua;
-  lua.set_cluster_version(ClusterVersion::k1_0);  // in which such texts are easy to find
+  const std::vector<std::string> colliding_texts = texts_with_one_hash(20'000);
   std::string texts = "return {";
   std::string numbers = "return {";
   for (std::uint32_t i = 0; i < 20'000; ++i) {
-    std::string text(64, 'a');  // Lua's hash uses one of three characters
-    const std::string digits = std::to_string(100'000 + i);
-    for (std::size_t digit = 0; digit < digits.size(); ++digit) {
-      text[(digit * 3) + 1] = digits[digit];
-    }
-    texts += "'" + text + "',";
+    texts += "'" + colliding_texts[i] + "',";
     const std::uint64_t upper = 0x43300000 - i;  // the hash is the sum of both halves
     numbers += resp::number_text(std::bit_cast<double>(upper << 32 | (0x50000000 - upper)));
     numbers += ',';

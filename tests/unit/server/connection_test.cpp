@@ -483,24 +483,25 @@ TEST_CASE("a shard whose log is full delays only its own writes", "[connection]"
   CHECK(client.connection.is_paused());
 }
 
-// Since 1.1, it is a transaction (node/coordinator_test.cpp).
-TEST_CASE("FLUSHALL is answered after the last shard", "[connection]") {
+// Each of the three data groups runs it separately.
+// FLUSHALL is a transaction (node/coordinator_test.cpp).
+TEST_CASE("SCRIPT LOAD is answered after the last shard", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.version = ClusterVersion::k1_0;
-  client.send("FLUSHALL\r\nPING\r\n");
-  REQUIRE(client.db.proposed.size() == 2);
+  client.send("SCRIPT LOAD return\r\nPING\r\n");
+  REQUIRE(client.db.proposed.size() == 3);
+  client.db.apply_next();
   client.db.apply_next();
   CHECK(client.got().empty());
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n+PONG\r\n");
 }
 
-TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]") {
+TEST_CASE("if a part of SCRIPT LOAD fails, its outcome is unknown", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
-  client.send("FLUSHALL\r\n");
-  REQUIRE(client.db.proposed.size() == 2);
+  client.send("SCRIPT LOAD return\r\n");
+  REQUIRE(client.db.proposed.size() == 3);
+  client.db.apply_next();
 
   client.db.fail_next(Refusal::kTimeout);
   client.db.apply_next();
@@ -508,12 +509,12 @@ TEST_CASE("if a part of FLUSHALL fails, its outcome is unknown", "[connection]")
         "-REFUSED 0 " + std::to_string(static_cast<int>(Refusal::kOutcomeUnknown)) + "\r\n");
 }
 
-TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outcome open",
+TEST_CASE("if all parts of SCRIPT LOAD fail, the error is one that leaves the outcome open",
           "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
-  client.send("FLUSHALL\r\n");
+  client.send("SCRIPT LOAD return\r\n");
+  client.db.fail_next(Refusal::kLogFull);
   const bool is_first = GENERATE(true, false);
   client.db.fail_next(is_first ? Refusal::kTimeout : Refusal::kLogFull);
   client.db.fail_next(is_first ? Refusal::kLogFull : Refusal::kTimeout);
@@ -522,9 +523,9 @@ TEST_CASE("if all parts of FLUSHALL fail, the error is one that leaves the outco
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.version = ClusterVersion::k1_0;
   client.db.forwards_what_is_not_redirected = true;
-  client.send("FLUSHALL\r\n");
+  client.send("SCRIPT LOAD return\r\n");
+  client.db.apply_next();
   client.db.fail_next(Refusal::kNotLeader);
   client.db.apply_next();
   client.send("SET foo 1\r\n");
@@ -537,8 +538,8 @@ TEST_CASE("a part that no leader has accepted is repeated before later requests"
 
 TEST_CASE("a client may leave while parts of its request are under way", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.version = ClusterVersion::k1_0;
-  client.send("FLUSHDB\r\n");
+  client.send("SCRIPT LOAD return\r\n");
+  client.db.apply_next();
   client.db.apply_next();
   client.connection.on_disconnected();
   CHECK_FALSE(client.connection.are_all_requests_answered());
@@ -1451,11 +1452,11 @@ TEST_CASE("a command is refused until the cluster has its first version", "[conn
   RequestExecutor executor(requests);
   const std::vector<std::string_view> args = {"INCR", "n"};
   Command newer = *kv::find(args);
-  newer.min_cluster_version = ClusterVersion::k1_1;
-  client.db.version = ClusterVersion::k1_0;
+  newer.min_cluster_version = ClusterVersion::kNewest;
+  client.db.version = ClusterVersion::kPrevious;
   executor.execute(newer, args);
   CHECK(client.db.proposed.empty());
-  client.db.version = ClusterVersion::k1_1;
+  client.db.version = ClusterVersion::kNewest;
   executor.execute(newer, args);
   REQUIRE(client.db.proposed.size() == 1);
   client.db.apply_next();

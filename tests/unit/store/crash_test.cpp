@@ -142,7 +142,12 @@ std::string value_in(const OrderedMap& map, const std::string& key) {
   std::string storage;
   StoredValue value;
   if (read_value(map, key, storage, value) != Lookup::kFound) return "(none)";
-  return std::string(value.data) + "@" + std::to_string(value.mod_index.value);
+  std::string text(value.data);
+  if (const std::string row_key = separate_string_row_key(storage); !row_key.empty()) {
+    if (map.get(row_key, text) != Lookup::kFound) return "(no row for the value)";
+    text.resize(text.size() - collections::kStringRevisionBytes);
+  }
+  return text + "@" + std::to_string(value.mod_index.value);
 }
 
 // What the keys hold after the first `applied` entries of `log`, with the index that wrote each.

@@ -149,12 +149,16 @@ TEST_CASE("many large values are read a few at a time, and all arrive", "[store]
       const std::vector log = {entry(1, i, set_operation(key(i), large))};
       node.append(kData, write(i, log));
       node.apply(kData, log);
-      rows.insert(rows.end(), {row_of(key(i)), row_of("absent" + key(i))});
     }
   }
   Node node(disk);
   std::string seen;
   read_disk(*node, kData, [&](const OrderedMap& map) {
+    for (std::uint64_t i = 1; i <= 12; ++i) {
+      std::string header;
+      (void)map.get(row_of(key(i)), header);
+      rows.insert(rows.end(), {separate_string_row_key(header), row_of("absent" + key(i))});
+    }
     (void)map.get_many(rows, [&](Lookup lookup, std::string_view value) {
       seen += lookup == Lookup::kAbsent ? '-' : value.size() > large.size() ? 'L' : '?';
       return true;
@@ -201,8 +205,8 @@ TEST_CASE("when an entry waits for the disk, the rows of the next ones are fetch
   {
     Node node(disk);
     std::vector<raft::Entry> log;
-    for (std::uint64_t i = 1; i <= 20; ++i) {
-      log.push_back(entry(1, i, set_operation(key(i), std::string(10'000, 'v'))));
+    for (std::uint64_t i = 1; i <= 100; ++i) {  // values that stay in the rows of their keys
+      log.push_back(entry(1, i, set_operation(key(i), std::string(4000, 'v'))));
     }
     node.append(kData, write(1, log));
     node.apply(kData, log);
@@ -219,10 +223,10 @@ TEST_CASE("when an entry waits for the disk, the rows of the next ones are fetch
     return (*store)->nonblocking_view(kData).get(row_of(key(i)), value) == Lookup::kFound;
   };
   REQUIRE_FALSE((is_cached(1) || is_cached(2) || is_cached(3)));
-  (*store)->apply(kData, entries(1, 21, 21), {});
+  (*store)->apply(kData, entries(1, 101, 101), {});
   CHECK(eventually([&] { return is_cached(2) && is_cached(3); }));
   machine.may_end.count_down();
-  CHECK(listener.wait_applied(kData, Index{21}));
+  CHECK(listener.wait_applied(kData, Index{101}));
 }
 
 TEST_CASE("a machine knows which rows its entries will read", "[store]") {

@@ -171,27 +171,51 @@ TEST_CASE("recovery can be repeated, and then changes nothing", "[store][recover
   CHECK(contents(disk) == before);
 }
 
+// Makes `disk` look as if `release` had written it, in a cluster of `version`.
+void pretend_release(MemoryDisk& disk, const std::string& release, ClusterVersion version) {
+  StoppedNodeSummary node = *examine(disk);
+  node.identity.last_writer_version = release;
+  node.membership.version = record_format_version(version);
+  tamper(*disk.env(), store_detail::kSystemData, "membership", codec::encode(node.membership));
+  tamper(*disk.env(), store_detail::kDefaultColumnFamily, "identity", codec::encode(node.identity));
+  with_database(*disk.env(), [](rocksdb::DB&, const auto&) {});  // moves the WAL into tables
+}
+
+std::string refusal_of(MemoryDisk& disk) {
+  const auto before = contents(disk);
+  const auto env = disk.env();
+  const auto store = Store::open(options_on(*env));
+  REQUIRE_FALSE(store);
+  CHECK(contents(disk) == before);
+  return store.error().text;
+}
+
 TEST_CASE("the first start after an upgrade records the new version on disk", "[store]") {
   MemoryDisk disk = survivor();
-  NodeIdentity identity = examine(disk)->identity;
-  CHECK(identity.last_writer_version == kVersion);
-  identity.last_writer_version = "1.0.0";
-  tamper(*disk.env(), store_detail::kDefaultColumnFamily, "identity", codec::encode(identity));
-  CHECK(examine(disk)->identity.last_writer_version == "1.0.0");
+  pretend_release(disk, previous_release() + ".0", ClusterVersion::kPrevious);
+  CHECK(examine(disk)->identity.last_writer_version == previous_release() + ".0");
   {
     const Node upgraded(disk);
   }
   CHECK(examine(disk)->identity.last_writer_version == kVersion);
 }
 
-TEST_CASE("data from before 1.0 is refused, with the way to upgrade it", "[store]") {
+TEST_CASE("data from before the previous release is refused untouched, with the step", "[store]") {
   MemoryDisk disk = survivor();
-  NodeIdentity identity = examine(disk)->identity;
-  identity.last_writer_version = GENERATE(as<std::string>{}, "", "0.5.0");
-  tamper(*disk.env(), store_detail::kDefaultColumnFamily, "identity", codec::encode(identity));
-  const auto refused = examine(disk);
-  REQUIRE_FALSE(refused);
-  CHECK_THAT(refused.error().text, ContainsSubstring("upgrade all nodes to seshat 1.0 first"));
+  pretend_release(disk, GENERATE(as<std::string>{}, "", "0.5.0", "1.1.9", previous_release()), {});
+  CHECK_THAT(refusal_of(disk), ContainsSubstring(upgrade_advice()));
+}
+
+TEST_CASE("data with an old entry that is not applied yet is refused untouched", "[store]") {
+  Operation operation{OperationType::kSet, 1, {"c", "3"}};
+  operation.cluster_version = {};
+  MemoryDisk disk = survivor({entry(2, 4, codec::encode(operation))});
+  pretend_release(disk, previous_release(), ClusterVersion::kPrevious);
+  CHECK(examine(disk));  // earlier entries have raised the version of the shard
+  const AppliedState old_state{.applied_index = Index{3}, .applied_term = Term{1}};
+  tamper(*disk.env(), store_detail::kFirstShardData, std::string(kAppliedStateRowKey),
+         codec::encode(old_state));
+  CHECK_THAT(refusal_of(disk), ContainsSubstring("an entry of group 1 is not applied yet"));
 }
 
 // A crash leaves either the old cluster or the new one, and the command can be repeated.
