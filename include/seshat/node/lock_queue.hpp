@@ -12,6 +12,7 @@
 //
 // Slow writes (StepBudget::kLarge) also wait here, while the log has an unapplied one. A write that
 // has waited for kLockWaitMs returns to its node, which sends it again only if its client still waits.
+// It then gets its place back, because slow writes are ordered by Operation::first_attempt_index.
 //
 // Invariants: 1. Each Waiter is called once: by this queue, or by the Replica after the append.
 //             2. Only a leader has queued operations.
@@ -25,6 +26,7 @@
 #ifndef SESHAT_NODE_LOCK_QUEUE_HPP
 #define SESHAT_NODE_LOCK_QUEUE_HPP
 
+#include <algorithm>
 #include <deque>
 #include <functional>
 #include <list>
@@ -85,7 +87,8 @@ class LockQueue {
         &waiter,
         clock_.now_ms() + timeouts::kLockWaitMs,
         operation.step_budget == StepBudget::kLarge,
-        has_scripts(operation.type)};
+        has_scripts(operation.type),
+        operation.first_attempt_index};
     const ShardAccessState::AccessDecision access_decision = check_key_access(queued, queue_.end());
     if (access_decision == ShardAccessState::AccessDecision::kAllowed)
       return append_to_log(std::move(operation), queued);
@@ -94,7 +97,12 @@ class LockQueue {
                                 operation.may_wait_for_locks &&
                                 queue_.size() < kMaxQueuedOperations;
     if (should_enqueue) {
-      queue_.push_back(std::move(queued));
+      const auto is_later_slow_write = [&](const QueuedOperation& other) {
+        return queued.is_slow && other.is_slow && queued.first_attempt_index != Index{} &&
+               other.first_attempt_index > queued.first_attempt_index;
+      };
+      const auto position = std::ranges::find_if(queue_, is_later_slow_write);
+      queue_.insert(position, std::move(queued));
     } else {
       reply_with_retry(queued);
     }
@@ -121,7 +129,10 @@ class LockQueue {
     const std::uint64_t access_state_version = access_state_.current()->version;
     const bool needs_recheck =
         std::exchange(last_access_state_version_, access_state_version) != access_state_version ||
-        (!queue_.empty() && queue_.front().deadline_ms <= clock_.now_ms());
+        (!queue_.empty() &&
+         std::ranges::any_of(queue_, [now_ms = clock_.now_ms()](const auto& queued) {
+           return queued.deadline_ms <= now_ms;
+         }));
     if (std::exchange(have_locks_changed_, false) || needs_recheck) process_queue();
   }
 
@@ -137,6 +148,7 @@ class LockQueue {
     std::uint64_t deadline_ms;
     bool is_slow;
     bool has_script;
+    Index first_attempt_index;
     std::string encoded_operation = {};
     // The operation waits for a lock, rather than for keys to move between shards.
     bool waits_for_lock = false;

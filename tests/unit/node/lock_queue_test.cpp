@@ -65,6 +65,22 @@ TEST_CASE_METHOD(Leader, "LockQueue lets no transaction wait for one of a higher
   CHECK(third.is(Outcome::Kind::kRetry));
 }
 
+TEST_CASE_METHOD(Leader, "LockQueue gives a slow write that returns its old place", "[shards]") {
+  const auto send = [&](std::uint64_t first_attempt_index, Answer& answer) {
+    Operation operation = command_of({"incr", "{b}slow"});
+    operation.may_wait_for_locks = true;
+    operation.step_budget = StepBudget::kLarge;
+    operation.first_attempt_index = Index{first_attempt_index};
+    queue.append_or_enqueue(operation, answer);
+  };
+  send(1, first);
+  send(3, third);
+  send(2, second);
+  for (int i = 0; i < 3; ++i) update();
+  CHECK(second.outcome.value().reply == ":2\r\n");
+  CHECK(third.outcome.value().reply == ":3\r\n");
+}
+
 TEST_CASE_METHOD(Leader, "LockQueue ends a wait after its time, or with the leadership",
                  "[shards]") {
   increment("b", first);
