@@ -592,7 +592,7 @@ inline void RequestForwarder::on_leadership_changed(GroupId group) {
 
 inline void RequestForwarder::tick() {
   const std::uint64_t now_ms = clock_.now_ms();
-  leader_service_.recent_outcomes().tick(now_ms);
+  leader_service_.tick(now_ms);
   for (auto& [id, request] : sent_requests_) {
     if (request.local_outcome && request.deadline_ms <= now_ms)
       begin_doubt(id, request);  // only the reply is lost

@@ -278,13 +278,15 @@ class PeerLink {
   PushResult push(PeerMessage message);
   // Queues a forwarded request or reply. If that fails, the caller must inform the waiting client.
   PushResult push(ForwardedMessage forwarded_message) {
-    if (non_raft_queues_[0].messages.size() >= limits_.max_forwarded_messages)
-      return PushResult::kDropped;
-    return std::visit(
-        [this](auto& message) {
-          return push(non_raft_queues_[0], limits_.max_forwarded_size_bytes, std::move(message));
+    const bool is_full = non_raft_queues_[0].messages.size() >= limits_.max_forwarded_messages;
+    const std::size_t max_size_bytes = is_full ? 0 : limits_.max_forwarded_size_bytes;
+    const PushResult push_result = std::visit(
+        [&](auto& message) {
+          return push(non_raft_queues_[0], max_size_bytes, std::move(message));
         },
         forwarded_message);
+    if (stats_.is_up && push_result == PushResult::kDropped) ++stats_.dropped_message_count;
+    return push_result;
   }
   PushResult push(EncodedMessage message) {
     const std::size_t queue_index = queue_index_of(message.kind);

@@ -7,6 +7,9 @@
 //             While its log is full, a leader queues up to kMaxDelayedRequestBytes of requests.
 //             Each request waits for at most half the reply timeout. Beyond these limits, the
 //             leader refuses writes with kLogFull.
+//             A reply that finds the link to its node full or down waits for the reply timeout. A
+//             large one is replaced by kOutcomeUnknown: the node then takes the outcome from its own
+//             log, or asks again.
 // Threads:    the loop.
 #ifndef SESHAT_CLUSTER_FORWARDING_LEADER_SERVICE_HPP
 #define SESHAT_CLUSTER_FORWARDING_LEADER_SERVICE_HPP
@@ -92,6 +95,13 @@ class LeaderService {
                               std::uint64_t connection_id = 0);
   // Executes the remote reads that other nodes have sent to this leader.
   void run_remote_reads();
+  void tick(std::uint64_t now_ms) {
+    recent_outcomes_.tick(now_ms);
+    for (auto& [node, replies] : unsent_replies_) {
+      while (!replies.empty() && replies.front().deadline_ms <= now_ms) replies.pop_front();
+      send_unsent_replies(node, replies);
+    }
+  }
   [[nodiscard]] bool has_queued_remote_reads() const { return !remote_read_queues_.empty(); }
   [[nodiscard]] bool has_delayed_requests() const { return !delayed_requests_.empty(); }
   [[nodiscard]] RecentOutcomes& recent_outcomes() { return recent_outcomes_; }
@@ -180,6 +190,12 @@ class LeaderService {
       return sizeof(DelayedRequest) + request.operation.size();
     }
   };
+  // A reply that waits for room on the link to its node.
+  struct UnsentReply {
+    std::optional<EncodedMessageKind> rpc_kind;
+    ForwardedReply reply;
+    std::uint64_t deadline_ms;
+  };
   using IncomingRequestMap = std::map<IncomingRequestId, std::unique_ptr<IncomingRequest>>;
 
   [[nodiscard]] const raft::Raft& raft_of(GroupId group) const {
@@ -199,17 +215,23 @@ class LeaderService {
     }
     return {};
   }
-  SendResult send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind,
-                        ForwardedReply reply) {
+  SendResult try_send(NodeId to, std::optional<EncodedMessageKind> rpc_kind, ForwardedReply reply) {
     if (!rpc_kind) return host_.send_forwarding_message(to, std::move(reply));
     return host_.send_rpc(
         to, {rpc_kind == EncodedMessageKind::kRemoteRead ? EncodedMessageKind::kRemoteReply
                                                          : EncodedMessageKind::kBackupReply,
              protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
   }
+  void send_unsent_replies(NodeId to, std::deque<UnsentReply>& replies) {
+    while (!replies.empty() &&
+           try_send(to, replies.front().rpc_kind, replies.front().reply) == SendResult::kQueued)
+      replies.pop_front();
+  }
+  // Sends `reply` after the unsent replies to the same node.
+  void send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind, ForwardedReply reply);
   void send_refusal(NodeId to, std::optional<EncodedMessageKind> rpc_kind, std::uint64_t id,
                     Refusal refusal) {
-    (void)send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
+    send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
   }
   // Sends `outcome` to the node that has forwarded the request `incoming`.
   void reply_to_request(IncomingRequest& incoming, const Outcome& outcome) {
@@ -239,7 +261,7 @@ class LeaderService {
     reply.time_ms = host_.leader_clock_ms(incoming.group);
     finish_incoming_request(incoming, std::move(reply));
   }
-  // Sends `reply` and deletes `incoming`. If the reply is lost, the requesting node times out.
+  // Sends `reply` and deletes `incoming`.
   void finish_incoming_request(IncomingRequest& incoming, ForwardedReply reply) {
     const IncomingRequestId request_key{incoming.from, incoming.group, incoming.id};
     if (incoming.trace)
@@ -253,8 +275,7 @@ class LeaderService {
         .erase(request_key);  // this deletes `incoming`
     --incoming_request_counts_[{request_key.from, request_key.group}];
     reply.id = request_key.id;
-    if (send_reply(request_key.from, rpc_kind, std::move(reply)) != SendResult::kTooLarge) return;
-    send_refusal(request_key.from, rpc_kind, request_key.id, Refusal::kReplyTooLarge);
+    send_reply(request_key.from, rpc_kind, std::move(reply));
   }
 
   const std::map<GroupId, Replica*>& replicas_;
@@ -269,6 +290,7 @@ class LeaderService {
   RecentOutcomes recent_outcomes_;
   std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;
   std::map<std::pair<NodeId, GroupId>, RemoteReadQueue> remote_read_queues_;
+  std::map<NodeId, std::deque<UnsentReply>> unsent_replies_;
   // Requests that wait for room in the log; empty queues are erased.
   std::map<GroupId, std::deque<DelayedRequest>> delayed_requests_;
   std::size_t delayed_request_bytes_ = 0;
@@ -277,6 +299,23 @@ class LeaderService {
 // =================================================================================================
 // Bodies
 // =================================================================================================
+
+inline void LeaderService::send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind,
+                                      ForwardedReply reply) {
+  constexpr std::size_t kMaxUnsentReplyBytes = 256;
+  const std::uint64_t id = reply.id;
+  const bool is_small = reply.reply.size() + reply.called_commands.size() <= kMaxUnsentReplyBytes;
+  ForwardedReply substitute =
+      is_small ? reply
+               : ForwardedReply{id, static_cast<std::uint32_t>(Refusal::kOutcomeUnknown), {}};
+  std::deque<UnsentReply>& unsent = unsent_replies_[to];
+  send_unsent_replies(to, unsent);
+  const SendResult result =
+      unsent.empty() ? try_send(to, rpc_kind, std::move(reply)) : SendResult::kNotSent;
+  if (result == SendResult::kTooLarge) send_refusal(to, rpc_kind, id, Refusal::kReplyTooLarge);
+  if (result == SendResult::kNotSent)
+    unsent.push_back({rpc_kind, std::move(substitute), clock_.now_ms() + reply_timeout_ms_});
+}
 
 // The leader has now applied all entries that it had when the query arrived.
 inline void LeaderService::reply_to_query(IncomingRequest& query) {
