@@ -184,13 +184,16 @@ struct Client final : ClientSocket {
     return false;
 #endif
   }
-  // A client that closes without reading its replies causes a reset. Its remaining writes still run,
-  // as in Redis. Returns false if `error` is no reset, or no write is in flight.
-  [[nodiscard]] bool try_treat_as_end_of_input(const asio::error_code& error) {
+  // A client that closes without reading its replies causes a reset. All requests that have arrived
+  // still run, as in Redis. So after a failed write, the node reads on until the input ends. Returns
+  // false if `error` is no reset, or if there can be no such requests.
+  [[nodiscard]] bool try_continue_after_reset(const asio::error_code& error, bool has_read_failed) {
     const bool is_reset =
         error == asio::error::connection_reset || error == asio::error::broken_pipe;
-    if (!is_reset || is_closed || !connection.has_write_in_flight()) return false;
-    has_received_eof = true;
+    if (!is_reset || is_closed || is_lingering || !has_completed_login() ||
+        connection.is_sending_rdb())
+      return false;
+    has_received_eof = has_received_eof || has_read_failed;
     connection.on_input_eof();
     return true;
   }

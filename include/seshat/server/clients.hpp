@@ -322,8 +322,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   // Half-closes a connection whose replies are all sent, and waits for the client to disconnect.
   void begin_lingering_close(const ClientPtr& client);
   // Ends a connection after a failed read or write.
-  void handle_io_error(const ClientPtr& client, const asio::error_code& error) {
-    if (client->try_treat_as_end_of_input(error)) return add_to_serve_queue(client);
+  void handle_io_error(const ClientPtr& client, const asio::error_code& error,
+                       bool has_read_failed = false) {
+    if (client->try_continue_after_reset(error, has_read_failed)) return add_to_serve_queue(client);
     client->log_tls_failure_if_any(control().stats, dependencies_.logger);
     close(client);
   }
@@ -622,7 +623,7 @@ inline void Clients::handle_read(const ClientPtr& client, const asio::error_code
   if (client->has_received_eof) client->connection.on_input_eof();
   const bool is_past_close_deadline = !client->has_received_eof && client->close_deadline_ms != 0 &&
                                       now_ms() > client->close_deadline_ms;
-  if (error && !client->has_received_eof) return handle_io_error(client, error);
+  if (error && !client->has_received_eof) return handle_io_error(client, error, true);
   if (is_past_close_deadline) return close(client);
   if (client->is_lingering)
     return client->has_received_eof ? close(client) : start_next_read(client);

@@ -97,9 +97,7 @@ class Connection {
     return in_flight_requests_.has_blocking_request() || in_flight_requests_.order.is_recovering();
   }
 
-  [[nodiscard]] bool has_write_in_flight() const {
-    return in_flight_requests_.slow_write_limiter.has_write_in_flight();
-  }
+  [[nodiscard]] bool is_sending_rdb() const { return executor_.is_sending_rdb(); }
   // Returns whether a write is in flight that may turn out to be slow. It then matters whether the
   // client is still there.
   [[nodiscard]] bool has_possibly_slow_write() const {
