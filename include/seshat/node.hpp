@@ -487,7 +487,7 @@ inline Node::~Node() {
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
   background_save_.reset();
-  client_store_.end_all_backups();
+  client_store_.release_views();
   events_to_run_.clear();
   mailbox_.take_all(events_to_run_);
   events_to_run_.clear();  // destroy the events first, because they may refer to the storage

@@ -759,6 +759,13 @@ class Raft {
   // Sends `peer` the commit index now instead of with the next heartbeat. Use it when a client of
   // `peer` is waiting. Does nothing if this node does not lead, or has already sent that index.
   void send_commit_index(NodeId peer);
+  // Reports that the leader of `position.term` has committed that entry, as its reply to a client
+  // shows. A follower can then apply the entry before the next AppendEntries arrives.
+  void committed_by_leader(Position position) {
+    if (role_ != Role::kFollower || position.term != current_term_ || snapshot_being_installed_)
+      return;
+    commit_index_ = std::max(commit_index_, std::min(position.index, leader_match_index_));
+  }
   // Makes Ready::committed repeat the entries after last_applied(). Call it if the owner has taken
   // committed entries, but discarded them without applying them.
   void hand_out_again();

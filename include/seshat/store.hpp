@@ -186,6 +186,13 @@ class Store final : public Storage {
   [[nodiscard]] const OrderedMap& nonblocking_view(GroupId group) const override {
     return group_by_id(group).applied_data;
   }
+  [[nodiscard]] std::mutex& visibility_mutex(GroupId group) override {
+    return group_by_id(group).visibility_mutex;
+  }
+  [[nodiscard]] std::shared_ptr<const OrderedMap> open_view(
+      GroupId group, const std::function<void()>& while_unchanged) override {
+    return group_by_id(group).open_view(while_unchanged);
+  }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind`
   // says which consistency the read needs. If the store can't provide that consistency, all lookups
   // of `work` fail.
@@ -868,12 +875,14 @@ inline void Store::switch_to_snapshot(SnapshotInstall& install) {
   group.applied_index = group.durable_applied_index = applied_state->applied_index.value;
   write_behind_flusher_.set_flushed_applied_index(group, applied_state->applied_index);
   is_new_node_ = false;
+  std::unique_lock lock(group.visibility_mutex);
   // Drop the old data. Its disk space is freed when its last reader ends, or at the next start.
   post_background_work([this, old_generation = group.applied_data.switch_to_generation(
                                   std::move(install.generation))] {
     database_.drop_column_family(old_generation->column_family());
   });
   group.machine->on_batch_visible();
+  lock.unlock();
   queue_log_space_reclaim(group);
   counters_.increment(&StoreStats::installed_snapshot_count);
   needs_wal_sync_ = true;  // the housekeeping thread will sync and record the WAL position

@@ -136,6 +136,10 @@ class Node final : public tests::FakeStore {
                       std::function<void(const OrderedMap&)> work) override {
     disk_reads_.emplace_back(id, std::move(work));
   }
+  [[nodiscard]] ShardView open_view(GroupId id, std::uint32_t database) override {
+    return view_of(id, database,
+                   std::make_shared<SlowMap>(groups_[id].map, Lookup::kFailed, 8, chance_));
+  }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
   // Nothing changes here, so time passes until the request gives up.
   void run_on_shard_change_or_tick(GroupId, std::function<void()> work) override {
@@ -206,7 +210,7 @@ class Node final : public tests::FakeStore {
     if (disk_reads_.empty()) return false;
     const auto [id, work] = std::move(disk_reads_.front());
     disk_reads_.pop_front();
-    work(SlowMap(groups_[id].map, Lookup::kFailed, 8, chance_));
+    work(groups_[id].map);
     return true;
   }
   bool run_posted() {

@@ -4,7 +4,7 @@ import pytest
 from resp import Connection
 
 from ..shards.cluster import keys_of_shards
-from .cluster import STABLE_LEADER, Cluster, info, last_index
+from .cluster import STABLE_LEADER, Cluster, info, last_index, resume, suspend, wait_until
 
 pytestmark = [pytest.mark.waits, pytest.mark.xdist_group("order-pipeline")]
 
@@ -69,6 +69,37 @@ def test_the_messages_of_scripts_keep_their_order_across_shards(start_cluster, c
         client("EVAL", "redis.call('PUBLISH', 'news', ARGV[1])", 1, keys[number // 2 % 3], text)
     for subscriber in subscribers:
         assert [subscriber.result()[-1] for _ in texts] == texts
+
+
+def test_pipelined_messages_keep_their_order_across_shards(start_cluster, connect):
+    nodes, keys = start_cluster(3, shards=3).running(), keys_of_shards(3)
+    subscriber, script = connect(nodes[1]), "if ARGV[1] then redis.call('PUBLISH', 'news', ARGV[1]) end"
+    subscriber("SUBSCRIBE", "news")
+    client, texts = connect(nodes[0]), [b"%d" % number for number in range(30)]
+    for _ in range(10):
+        client.pipeline([("EVAL", script, 1, keys[number % 3]) for number in range(30)])
+        client.pipeline([("EVAL", script, 1, keys[number % 3], text) for number, text in enumerate(texts)])
+        assert [subscriber.result()[-1] for _ in texts] == texts
+
+
+def test_a_script_that_writes_by_chance_has_that_chance(client):
+    """In 2,000 calls, the chance of 5 % gives fewer than 50 writes once in a hundred million runs."""
+    client("DEL", "sampled")
+    for _ in range(2000):
+        client("EVAL", "if math.random() < 0.05 then redis.call('INCR', KEYS[1]) end", 1, "sampled")
+    assert 50 < int(client("GET", "sampled")) < 160
+    assert len(set(client.pipeline([("EVAL", "return math.random(1000000000)", 0)] * 50))) >= 49
+
+
+def test_a_client_that_closes_without_reading_has_all_of_a_mixed_pipeline_run(start_cluster, connect):
+    node = start_cluster(1).leader()
+    client, producer = connect(node), connect(node)
+    suspend(node)  # so that the client has closed before the first reply
+    producer.send_all([("INCR", "counter"), ("GET", "counter"), ("DBSIZE",)] * 400)
+    producer.close()
+    resume(node)
+    wait_until(lambda: len(client("CLIENT", "LIST").splitlines()) == 1 and client("EXISTS", "counter"), "the connection is closed")
+    assert client("GET", "counter") == b"400"
 
 
 def test_reads_between_writes_count_as_hits_and_misses(start_cluster, connect):

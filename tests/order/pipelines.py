@@ -22,7 +22,7 @@ SLOW_APPEND = "local n = redis.call('RPUSH', KEYS[1], ARGV[1]) for i = 1, 35 do 
 # The methods of Pipeline that add a request, and how often each is chosen.
 WEIGHTS = {"read": 20, "write": 20, "reading_script": 7, "writing_script": 7, "conditional_script": 7, "publishing_script": 2,
            "reading_transaction": 4, "transaction": 4, "watched_transaction": 4, "push": 4, "blocking_pop": 4, "publish": 6,
-           "large_read": 0.4, "slow_script": 0.03}  # fmt: skip
+           "large_read": 0.4, "slow_read": 0.4, "slow_script": 0.03}  # fmt: skip
 
 
 class Pipeline:
@@ -157,3 +157,8 @@ class Pipeline:
             self._send([("GET", LARGE_KEY)], on_value)
         else:
             self._send([("MULTI",), ("GET", LARGE_KEY), ("LLEN", KEYS[0]), ("EXEC",)], on_value_and_length)
+
+    def slow_read(self):
+        operation, _ = self._begin("slow read")
+        commands = [("MULTI",), ("BITCOUNT", LARGE_KEY), ("LLEN", KEYS[0]), ("EXEC",)]
+        self._send(commands, lambda replies: operation.reads.update({KEYS[0]: replies[1]}))

@@ -29,6 +29,18 @@ def test_a_write_beyond_the_first_budget_runs_once_and_keeps_its_place(start_clu
         client(*slow)
 
 
+def test_the_second_run_of_a_slow_script_draws_the_same_numbers(start_cluster, connect):
+    """So a script that has needed a second entry takes the slow branch there, too."""
+    node = start_cluster(1).leader()
+    client = connect(node)
+    client("SET", "large", LARGE_VALUE)
+    script = "redis.call('INCR', KEYS[1]) if math.random() < 0.5 then for i = 1, 35 do redis.call('GET', KEYS[2]) end return 1 end return 0"
+    for _ in range(20):
+        before = last_index(node)
+        was_slow = client("EVAL", script, 2, "counter", "large")
+        assert last_index(node) - before == 1 + was_slow
+
+
 def test_endless_scripts_get_the_whole_limit_only_while_their_clients_wait(start_cluster, connect):
     limit_steps = 5 * FIRST_BUDGET_STEPS
     endless = ("EVAL", "redis.call('INCR', KEYS[1]) while redis.call('GET', KEYS[2]) do end", 2, "counter", "lock")

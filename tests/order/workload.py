@@ -27,7 +27,7 @@ class Workload:
         self._operations, self._publishers, self._inboxes, self._errors, self._origins = [], [], [], [], {}
         self._serving = {node: node.process for node in cluster.running()}  # excludes a node from its kill until it is back
         self._pipelines = dict.fromkeys(self._serving, 0)  # that each node has answered
-        self._rare_requests = ["slow_script", "large_read"]  # even the shortest run has these
+        self._rare_requests = ["slow_script", "large_read", "slow_read"]  # even the shortest run has these
         self._stop, self._clients, self._subscribers = threading.Event(), [], []
 
     def __enter__(self):

@@ -2,7 +2,7 @@
 //
 //   MSET, MGET, FLUSHALL    each key must be linearizable by itself
 //   FUNCTION LOAD, FCALL    so must the library of each shard; its function returns its version
-//   SET, SET, GET           in a pipeline, to two shards: the read must see the first write
+//   SET, SET, GET, SET      in a pipeline, to two shards: the read sees the first write, not the last
 //   EVAL                    a script must not reach a key of another slot
 //
 // If an error says that nothing was done, no shard may have done anything.
@@ -163,13 +163,16 @@ inline Question MultiShardLoad::draw_pipeline(std::size_t client, std::uint64_t 
   unanswered_.insert(value);
   const auto heard = [this, value](const resp::Value* reply) {
     if (reply == nullptr) return;
-    must(test::is_null(*reply) || unanswered_.contains(reply->text), "stale read",
-         "a pipeline wrote " + value + ", and then read " + reply->text);
+    const std::string seen = reply->text.substr(0, reply->text.find('+'));
+    must(test::is_null(*reply) || (unanswered_.contains(seen) && reply->text != value + "+"),
+         "stale read", "a pipeline wrote " + value + ", and then read " + reply->text);
     unanswered_.erase(value);
   };
-  return {{"GET", key(name, place)},
-          heard,
-          {{"SET", key(name, place), value}, {"SET", key(name, place + 1), value}}};
+  Question question{{"GET", key(name, place)},
+                    heard,
+                    {{"SET", key(name, place), value}, {"SET", key(name, place + 1), value}}};
+  if (values_ % 2 == 0) question.later = {{"SET", key(name, place), value + "+"}};
+  return question;
 }
 
 inline Question MultiShardLoad::draw_stray_script(std::uint64_t place) {

@@ -20,7 +20,8 @@ struct Question {
   std::vector<std::vector<std::string>> earlier = {};
   // Makes the next question of the same connection from the reply.
   std::function<Question(const resp::Value&)> then = {};
-  std::optional<std::uint32_t> database = {};  // nullopt: that of the queues
+  std::optional<std::uint32_t> database = {};        // nullopt: that of the queues
+  std::vector<std::vector<std::string>> later = {};  // sent after `words`, as `earlier` is before
 };
 
 [[nodiscard]] inline bool is_unknown(const std::string& error) {

@@ -94,6 +94,20 @@ class WatchedStore final : public tests::FakeStore {
       GroupId group) const override {
     return node_.database_storage_numbers(group);
   }
+  [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
+    return node_.open_view(group, database);
+  }
+  [[nodiscard]] std::shared_ptr<const ShardView> hold_view(GroupId group,
+                                                           std::uint32_t database) override {
+    return node_.hold_view(group, database);
+  }
+  [[nodiscard]] bool can_pause_before_writes(GroupId group) const override {
+    return node_.can_pause_before_writes(group);
+  }
+  void pause_before_write(GroupId group, WriteTicket write,
+                          ApplyPauses::Callback callback) override {
+    node_.pause_before_write(group, write, std::move(callback));
+  }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
     return node_.key_access_times(group);
   }

@@ -128,9 +128,10 @@ inline void RetryingClients::send(const CallPtr& call, bool opens) {
   call->continues = !opens;
   request.max_transaction_bytes = 1U << 20;
   request.database = call->question.database.value_or(scenario_.queue_database);
-  request.replies = 1 + call->question.earlier.size();
+  request.replies = 1 + call->question.earlier.size() + call->question.later.size();
   for (const auto& words : call->question.earlier) request.bytes += test::bytes_of(words);
   request.bytes += test::bytes_of(call->question.words);
+  for (const auto& words : call->question.later) request.bytes += test::bytes_of(words);
   trace(*call, "> n" + std::to_string(call->node.value));
   Random& random = clients_[call->client].random;
   const std::uint64_t back_us = random.between(100, 3000);
@@ -151,7 +152,7 @@ inline void RetryingClients::send(const CallPtr& call, bool opens) {
 
 inline void RetryingClients::hear(const CallPtr& call, const SessionReply& reply) {
   if (reply.broken) return call->continues ? finish(call) : try_again(call, {});
-  const resp::Value& value = reply.replies.back();
+  const resp::Value& value = reply.replies.at(call->question.earlier.size());
   const std::string& text = value.text;
   const bool has_error =
       std::ranges::count(reply.replies, resp::Kind::kError, &resp::Value::kind) != 0;

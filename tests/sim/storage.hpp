@@ -93,16 +93,17 @@ class SimulatedStorage final : public Storage {
   }
   void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override;
+  [[nodiscard]] std::mutex& visibility_mutex(GroupId /*group*/) override { return mutex_; }
+  [[nodiscard]] std::shared_ptr<const OrderedMap> open_view(
+      GroupId group, const std::function<void()>& while_unchanged) override {
+    while_unchanged();
+    // A disk read ends before anything else happens, so its view needs no copy.
+    if (rows_of_disk_read_ != nullptr) return {std::shared_ptr<void>(), rows_of_disk_read_};
+    return copy_of_rows(group);
+  }
   void open_point_in_time_view(GroupId group, const ViewCallback& done) override {
-    struct Copy {
-      explicit Copy(Records from) : records(std::move(from)) {}
-      Records records;
-      RecordMap map{records};
-    };
-    read_from_disk(group, DiskReadKind::kSnapshotScan, [this, group, done](const OrderedMap&) {
-      const auto copy = std::make_shared<Copy>(written(group).records);
-      done({copy, &copy->map});
-    });
+    read_from_disk(group, DiskReadKind::kSnapshotScan,
+                   [this, group, done](const OrderedMap&) { done(copy_of_rows(group)); });
   }
   [[nodiscard]] StoreStats stats() const override {
     StoreStats stats;
@@ -183,6 +184,15 @@ class SimulatedStorage final : public Storage {
   [[nodiscard]] const GroupImage& written(GroupId group) const {
     return disk_.written().groups.at(group);
   }
+  [[nodiscard]] std::shared_ptr<const OrderedMap> copy_of_rows(GroupId group) const {
+    struct Copy {
+      explicit Copy(Records from) : records(std::move(from)) {}
+      Records records;
+      RecordMap map{records};
+    };
+    const auto copy = std::make_shared<Copy>(written(group).records);
+    return {copy, &copy->map};
+  }
   static void recode(raft::Write& write);
   void write_identity();
 
@@ -217,6 +227,8 @@ class SimulatedStorage final : public Storage {
   bool is_new_ = true;
   std::map<GroupId, StateMachine*> machines_;
   std::map<GroupId, CachedRows> cached_;
+  std::mutex mutex_;
+  const OrderedMap* rows_of_disk_read_ = nullptr;
 
   std::vector<Mutation::LogWrite> writes_;
   bool identity_waits_ = false;
@@ -517,8 +529,11 @@ inline void SimulatedStorage::read_from_disk(GroupId group, DiskReadKind how,
                                              std::function<void(const OrderedMap&)> work) {
   const std::uint64_t most_us = (how >= DiskReadKind::kScan ? 100 : 2) * kMillisecond;
   after(stretched(random_.scattered(20, most_us)), [this, group, work = std::move(work)] {
-    if (failed_) return work(AlwaysFailingMap());
-    work(RecordMap(written(group).records));
+    const AlwaysFailingMap failing;
+    const RecordMap rows(written(group).records);
+    rows_of_disk_read_ = failed_ ? static_cast<const OrderedMap*>(&failing) : &rows;
+    work(*rows_of_disk_read_);
+    rows_of_disk_read_ = nullptr;
   });
 }
 

@@ -74,6 +74,23 @@ class FakeStore : public ReplicatedStore {
       GroupId /*group*/) const override {
     return default_instance<DatabaseStorageNumbers>();
   }
+  [[nodiscard]] std::mutex& visibility_mutex(GroupId /*group*/) override {
+    return default_instance<std::mutex>();
+  }
+  // The view is valid only until the rows change.
+  [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
+    return view_of(group, database, {std::shared_ptr<void>(), &cached_rows(group)});
+  }
+  [[nodiscard]] ShardView view_of(GroupId group, std::uint32_t database,
+                                  std::shared_ptr<const OrderedMap> rows) const {
+    return {std::move(rows), access_state(group).latest(),
+            database_storage_numbers(group).storage_number(database)};
+  }
+  [[nodiscard]] std::shared_ptr<const ShardView> hold_view(GroupId, std::uint32_t) override {
+    std::abort();
+  }
+  [[nodiscard]] bool can_pause_before_writes(GroupId /*group*/) const override { return false; }
+  void pause_before_write(GroupId, WriteTicket, ApplyPauses::Callback) override { std::abort(); }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId /*group*/) override { return nullptr; }
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId /*group*/,
                                                     bool /*read_only*/) const override {

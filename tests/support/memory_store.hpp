@@ -17,7 +17,6 @@
 
 #include "seshat/format/codec.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "support/fake_store.hpp"
 
@@ -89,7 +88,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     Waiter* waiter;
     Index index;
     std::uint32_t database;
-    std::vector<std::string> carried_reads;
+    std::string deferred_read_keys;
+    bool must_not_publish;
   };
   struct Read {
     GroupId group;
@@ -114,7 +114,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
                         &waiter,
                         ++last_index,
                         operation.database,
-                        {operation.carried_reads.begin(), operation.carried_reads.end()}});
+                        std::string(operation.deferred_read_keys),
+                        operation.must_not_publish});
     return {last_index};
   }
   [[nodiscard]] bool can_read_now(GroupId group, WriteTicket after, bool read_only) override {
@@ -133,10 +134,21 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     return forwards_what_is_not_redirected && !client_follows_redirects;
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return memory; }
-  void read_from_disk(GroupId, DiskReadKind how,
-                      std::function<void(const OrderedMap&)> work) override {
-    if (how == DiskReadKind::kSnapshotScan) return work(frozen);
+  void read_from_disk(GroupId, DiskReadKind, std::function<void(const OrderedMap&)> work) override {
     disk_reads.push_back(std::move(work));
+  }
+  [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
+    return view_of(group, database, std::make_shared<MemoryMap>(disk));
+  }
+  [[nodiscard]] std::shared_ptr<const ShardView> hold_view(GroupId group,
+                                                           std::uint32_t database) override {
+    const auto rows = std::make_shared<MemoryMap>(memory);
+    rows->answer = disk.answer;
+    return std::make_shared<ShardView>(view_of(group, database, rows));
+  }
+  [[nodiscard]] bool can_pause_before_writes(GroupId) const override { return generation != 0; }
+  void pause_before_write(GroupId, WriteTicket write, ApplyPauses::Callback callback) override {
+    pauses[write.index] = std::move(callback);
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return has_lua; }
@@ -178,17 +190,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   // The oldest proposal is committed and applied.
   void apply_next(Outcome outcome = {}) {
     const Proposed next = take(proposed);
+    if (const auto pause = pauses.extract(next.index)) pause.mapped()(1, std::nullopt);
     applied[next.group] = next.index;
-    for (const std::string& encoded : next.carried_reads) {
-      const Operation read = *codec::decode_operation(encoded);
-      const Args args = decode_transaction(read.arguments)->commands.at(0).args;
-      Outcome result;
-      resp::Writer reply(result.reply, resp::Protocol::kResp3);
-      ReadScratch scratch;
-      (void)kv::find(args)->read({memory, args, slot_of(args[1]), scratch, ExpiryCheckTimes{}},
-                                 reply);
-      carried_reads::append_outcome(outcome.carried_replies, result);
-    }
     if (next.type == OperationType::kSet) memory.set(next.arguments[0], next.arguments[1]);
     if (next.type == OperationType::kTrackRemovals) keep_removals(next.index);
     next.waiter->on_done(outcome);
@@ -213,7 +216,6 @@ class MemoryStore final : public FakeStore, public FakeBackups {
 
   MemoryMap memory;
   MemoryMap disk;
-  MemoryMap frozen;
   std::uint64_t generation = 1;  // of the local replica; 0: there is none
   bool has_lease = true;
   bool serves_read_only = false;                 // without one, to clients that said READONLY
@@ -227,6 +229,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   std::optional<Refusal> refusal;
   std::deque<Proposed> proposed;
   std::deque<Read> reads;
+  std::map<Index, ApplyPauses::Callback> pauses;
   std::vector<Waiter*> remote_reads;
   std::deque<std::function<void(const OrderedMap&)>> disk_reads;
   std::deque<std::function<void()>> posted;

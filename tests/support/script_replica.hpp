@@ -61,7 +61,7 @@ class ScriptReplica {
     ReadCall call{from, args, 0, scratch, ExpiryCheckTimes{1'000'000, 1'000'000}};
     call.first_key_position = kNoKeyPosition;
     call.budget = {1000, 1 << 20, true};
-    call.database_storage_numbers = &machine.database_storage_numbers();
+    call.database_storage_number = machine.database_storage_numbers().storage_number(0);
     const Lookup lookup = kv::find(args)->read(call, reply);
     if ((lookup == Lookup::kFound) == out.empty()) throw std::runtime_error("half a reply");
     return out;

@@ -45,8 +45,8 @@ class OrderedMap {
   // A callback for get_many(). It receives kFound or kAbsent and the value, and returns false to
   // stop.
   using LookupVisitor = std::function<bool(Lookup lookup, std::string_view value)>;
-  // Looks up several keys in one consistent view, and calls `visit` for each key in order. Returns
-  // kFound on success. After a failure, `visit` may have been called for some of the keys.
+  // Looks up several keys, and calls `visit` for each key in order. Returns kFound on success. After
+  // a failure, `visit` may have been called for some of the keys.
   [[nodiscard]] virtual Lookup get_many(std::span<const std::string> keys,
                                         const LookupVisitor& visit) const;
   // A callback for each row of a scan. It returns false to stop the scan. It may set `skip_to` to a
@@ -92,7 +92,6 @@ class OrderedMap {
   [[nodiscard]] virtual bool try_charge_work(std::uint64_t /*bytes*/) const { return true; }
 };
 
-// Calls get() for each key. This default suits only maps that do not change during the call.
 inline Lookup OrderedMap::get_many(std::span<const std::string> keys,
                                    const LookupVisitor& visit) const {
   std::string value;

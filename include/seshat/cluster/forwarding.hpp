@@ -330,6 +330,11 @@ class RequestForwarder {
   }
   // ---- writes in doubt
   void keep_outcome(GroupId group, Index index, const Outcome& outcome);
+  void complete_with_local_outcome(SentRequestMap::iterator write) {
+    const AppliedOutcome& applied = *write->second.local_outcome;
+    ForwardedReply reply = LeaderService::make_reply(applied.index, applied.outcome);
+    complete_sent_request(take_sent_request(write).mapped(), reply);
+  }
   void begin_doubt(std::uint64_t id, SentRequest& write);
   void resolve(std::uint64_t id, Doubt& doubt);
   void send_query(std::uint64_t id, Doubt& doubt, const Leadership& leadership);
@@ -523,14 +528,11 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
     }
     Index& highest_answered_index = last_answered_write_index_[request.group];
     highest_answered_index = std::max(highest_answered_index, reply.index);
+    if (request.has_origin && !request.is_kept_by_replicas)
+      replicas_.at(request.group)->on_committed_by_leader({request.term, reply.index});
     const auto kind = static_cast<Outcome::Kind>(reply.outcome);
     Outcome outcome{kind, 0, std::move(reply.reply), reply.was_slow,
                     std::move(reply.called_commands)};
-    if (reply.carried_reply_bytes != 0 && reply.carried_reply_bytes <= outcome.reply.size()) {
-      outcome.carried_replies =
-          outcome.reply.substr(outcome.reply.size() - reply.carried_reply_bytes);
-      outcome.reply.resize(outcome.reply.size() - reply.carried_reply_bytes);
-    }
     decode_integer_or_detail(outcome, reply.integer, request.operation_type);
     return request.waiter->on_done(outcome);
   }
@@ -613,8 +615,10 @@ inline void RequestForwarder::keep_outcome(GroupId group, Index index, const Out
   if (outcome.origin.node != raft_of(group).id())
     return leader_service_.recent_outcomes().add(group, index, outcome, clock_.now_ms());
   const auto write = sent_requests_.find(outcome.origin.request_id);
-  if (write != sent_requests_.end())
-    write->second.local_outcome = std::make_unique<AppliedOutcome>(AppliedOutcome{index, outcome});
+  if (write == sent_requests_.end()) return;
+  write->second.local_outcome = std::make_unique<AppliedOutcome>(AppliedOutcome{index, outcome});
+  // The reads at the next pause need to know that the writes before them were not refused.
+  if (replicas_.at(group)->has_pauses()) complete_with_local_outcome(write);
 }
 
 inline void RequestForwarder::begin_doubt(std::uint64_t id, SentRequest& write) {
@@ -627,11 +631,7 @@ inline void RequestForwarder::begin_doubt(std::uint64_t id, SentRequest& write) 
 
 inline void RequestForwarder::resolve(std::uint64_t id, Doubt& doubt) {
   const SentRequest& write = sent_requests_.at(id);
-  if (write.local_outcome) {
-    ForwardedReply reply =
-        LeaderService::make_reply(write.local_outcome->index, write.local_outcome->outcome);
-    return complete_sent_request(take_sent_request(sent_requests_.find(id)).mapped(), reply);
-  }
+  if (write.local_outcome) return complete_with_local_outcome(sent_requests_.find(id));
   const raft::Raft& raft = raft_of(write.group);
   const Index applied_index = raft.last_applied();
   // A leader appends a forwarded write only in the term for which it was sent.

@@ -27,6 +27,7 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
+#include <iterator>
 #include <map>
 #include <memory>
 #include <optional>
@@ -36,6 +37,7 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
+#include "seshat/cluster/apply_pauses.hpp"
 #include "seshat/cluster/history.hpp"
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/replica_io.hpp"
@@ -87,6 +89,15 @@ class Replica {
   // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
   // follower serves reads this way, after getting `index` from the leader.
   void notify_reader_when_applied(Index index, Waiter& waiter);
+  // Calls `callback` just before a write is applied (cluster/apply_pauses.hpp). The write was just
+  // proposed at `index`, or forwarded with `request_id`; the other number is 0.
+  void pause_before(Index index, std::uint64_t request_id, std::uint64_t timeout_ms,
+                    ApplyPauses::Callback callback) {
+    const std::uint64_t deadline_ms = dependencies_.clock.now_ms() + timeout_ms;
+    if (request_id != 0) return pauses_.add(request_id, deadline_ms, std::move(callback));
+    pauses_.add({raft_.current_term(), index}, deadline_ms, std::move(callback));
+  }
+  [[nodiscard]] bool has_pauses() const { return !pauses_.empty(); }
 
   // Lets reads continue while this leader applies the slow entry at `index`. Until `executed_index`
   // reaches it, nobody learns that it is committed, so nobody can see its effect. Timeouts are
@@ -116,6 +127,7 @@ class Replica {
     report_raft_state();
     if (!deposed_proposals_.empty()) fail_overdue_deposed_proposals();
     fail_timed_out_requests();
+    pauses_.fail_overdue(dependencies_.clock.now_ms());
   }
   // Passes a peer's message to Raft.
   void receive(const raft::Message& message) {
@@ -180,6 +192,7 @@ class Replica {
   }
   // Sends `peer` the commit index now instead of with the next heartbeat.
   void send_commit_index(NodeId peer) { raft_.send_commit_index(peer); }
+  void on_committed_by_leader(raft::Position position) { raft_.committed_by_leader(position); }
   void pause_replication(NodeId peer, bool is_paused) { raft_.pause_replication(peer, is_paused); }
   void set_may_vote(bool may_vote) { raft_.set_may_vote(may_vote); }
   // Tells Raft that another group is writing to the same disk, so that Raft does not mistake the
@@ -192,7 +205,10 @@ class Replica {
     raft_.synced(dependencies_.clock.now_ms(), write_id);
     report_raft_state();
   }
-  void on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes);
+  void on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes) {
+    finish_applied_entries(last_applied_index, outcomes);
+    raft_.hand_out_again();  // log entries that were not applied return in the next Ready
+  }
   void on_entries_fetched(NodeId peer, Term prev_log_term, std::vector<raft::Entry> entries) {
     raft_.fetched(dependencies_.clock.now_ms(), peer, prev_log_term, std::move(entries));
   }
@@ -250,11 +266,13 @@ class Replica {
   void refuse_waiting_requests() {
     fail_deposed_proposals(Refusal::kOutcomeUnknown);
     fail_all_waiting_requests(Refusal::kNotLeader);
+    pauses_.fail_all();
   }
   void on_snapshot_installed() {
     raft_.installed(dependencies_.clock.now_ms());
     outcomes_known_after_ = raft_.last_applied();
     fail_deposed_proposals(Refusal::kOutcomeUnknown);
+    pauses_.fail_all();
     report_raft_state();
   }
 
@@ -267,6 +285,7 @@ class Replica {
     has_disk_failed_ = true;
     fail_deposed_proposals(Refusal::kOutcomeUnknown);
     fail_all_waiting_requests();
+    pauses_.fail_all();
   }
 
   // ---- state
@@ -365,17 +384,22 @@ class Replica {
     pending_reads_.at(read_id).awaited_index = index;
     reads_awaiting_apply_.emplace(index, read_id);
   }
-  // Applies committed entries: synchronously if that is quick, and otherwise in the background.
-  void apply(std::vector<raft::Entry> entries) {
-    history_.on_committed(raft_.log().term_at(entries.front().index - 1), entries);
-    if (!deposed_proposals_.empty()) fail_replaced_proposals(entries);
+  // Applies committed entries in runs, from one pause to the next.
+  void apply(std::vector<raft::Entry> entries);
+  // Applies `entries` synchronously if that is quick and allowed, and returns true. Otherwise starts
+  // to apply them in the background.
+  bool apply_run(std::vector<raft::Entry> entries, bool may_apply_now) {
     AwaitedEntries awaited_entries = awaited_entries_in(entries);
-    if (const auto outcomes =
-            dependencies_.applier.try_apply_now(group_, entries, awaited_entries)) {
-      return on_applied(entries.back().index, *outcomes);
-    }
-    dependencies_.applier.apply(group_, std::move(entries), std::move(awaited_entries));
+    const auto outcomes =
+        may_apply_now ? dependencies_.applier.try_apply_now(group_, entries, awaited_entries)
+                      : std::nullopt;
+    if (outcomes) finish_applied_entries(entries.back().index, *outcomes);
+    if (!outcomes)
+      dependencies_.applier.apply(group_, std::move(entries), std::move(awaited_entries));
+    return outcomes.has_value();
   }
+  void finish_applied_entries(Index last_applied_index, const std::vector<Outcome>& outcomes);
+  void announce_commit_index_if_quiet();
   // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited_entries{.self = raft_.id()};
@@ -493,6 +517,11 @@ class Replica {
   TermHistory history_{group_};
   LeaderTransferHooks leader_transfer_hooks_;
   FindRefusedEntry find_refused_entry_;
+  ApplyPauses pauses_{raft_.id()};
+  // See announce_commit_index_if_quiet()
+  Index announced_commit_index_;
+  Index last_seen_commit_index_;
+  std::uint64_t last_commit_at_ms_ = 0;
 
   std::deque<PendingProposal> pending_proposals_;       // proposals not yet applied, in index order
   std::map<std::uint64_t, PendingRead> pending_reads_;  // waiting reads, by id
@@ -586,10 +615,46 @@ inline bool Replica::try_begin_snapshot_install(const raft::Snapshot& snapshot) 
   return has_install_begun;
 }
 
-inline void Replica::on_applied(Index last_applied_index, const std::vector<Outcome>& outcomes) {
+inline void Replica::apply(std::vector<raft::Entry> entries) {
+  constexpr std::uint64_t kMaxSynchronousMs = 5;  // after that, the owner gets its thread back
+  history_.on_committed(raft_.log().term_at(entries.front().index - 1), entries);
+  if (!deposed_proposals_.empty()) fail_replaced_proposals(entries);
+  if (pauses_.empty()) return void(apply_run(std::move(entries), true));
+  const std::uint64_t deadline_ms = dependencies_.clock.now_ms() + kMaxSynchronousMs;
+  for (auto first = entries.begin(); first != entries.end();) {
+    pauses_.pause_before(*first);
+    const auto end = std::find_if(first + 1, entries.end(), [this](const raft::Entry& entry) {
+      return pauses_.has_pause_before(entry);
+    });
+    if (!apply_run({std::move_iterator(first), std::move_iterator(end)},
+                   dependencies_.clock.now_ms() <= deadline_ms))
+      return;  // on_applied() asks for the rest again
+    first = end;
+  }
+}
+
+// Followers learn the commit index from the next AppendEntries. Under load, that comes soon. In a
+// quiet group it would be the next heartbeat, so the leader sends one at once. A group is quiet if
+// nothing was committed for kQuietMs, before or after the last commit.
+inline void Replica::announce_commit_index_if_quiet() {
+  constexpr std::uint64_t kQuietMs = 5;
+  const Index commit_index = raft_.commit_index();
+  if (!raft_.is_leader() || announced_commit_index_ == commit_index) return;
+  const std::uint64_t now_ms = dependencies_.clock.now_ms();
+  const bool is_quiet = now_ms >= last_commit_at_ms_ + kQuietMs;
+  if (std::exchange(last_seen_commit_index_, commit_index) != commit_index)
+    last_commit_at_ms_ = now_ms;
+  if (!is_quiet || commit_index != raft_.log().last_index() ||
+      without_slow_entry(commit_index) != commit_index)
+    return;
+  announced_commit_index_ = commit_index;
+  for (const raft::PeerStatus& peer : raft_.peers()) raft_.send_commit_index(peer.id);
+}
+
+inline void Replica::finish_applied_entries(Index last_applied_index,
+                                            const std::vector<Outcome>& outcomes) {
   if (has_active_listener()) report_event(RaftEvent::Kind::kApplied, {}, last_applied_index);
   raft_.applied(dependencies_.clock.now_ms(), last_applied_index);
-  raft_.hand_out_again();  // log entries that were not applied return in the next Ready
   report_raft_state();
   const Index first_applied_index = last_applied_index + 1 - outcomes.size();
   for (Index index = first_applied_index; const Outcome& outcome : outcomes) {
@@ -617,6 +682,7 @@ inline void Replica::on_applied(Index last_applied_index, const std::vector<Outc
 
 inline void Replica::process_ready(bool should_hold_proposals) {
   raft_.hold_proposals(should_hold_proposals);
+  announce_commit_index_if_quiet();
   while (raft_.has_ready()) {
     raft::Ready ready = raft_.take_ready(dependencies_.clock.now_ms());
     report_raft_state();

@@ -317,13 +317,21 @@ struct Operation {
   ClusterVersion cluster_version = ClusterVersion::kPrevious;
   DiskSpaceState disk_state = {};  // since 1.1: whether disk space lets scripts add data
   bool tracks_read_keys = false;  // since 1.1: report the keys read by scripts, for CLIENT TRACKING
-  // The remaining fields were added in release 1.2.
+  // The next five fields were added in release 1.2.
   StepBudget step_budget = {};
   Index first_attempt_index = {};  // with kLarge: the entry that has run out of steps; 0: unknown
   WriteOrigin origin = {};
   std::vector<std::string_view> carried_reads = {};  // see kv/carried_reads.hpp
   // How many databases after the first 16 MOVE, SWAPDB and COPY may name.
   std::uint32_t extra_database_count = 0;
+  // The remaining fields are set only since cluster version 2.0.
+  // The shard also refuses the write if these keys are locked or have moved, because the client's
+  // node reads them just before the write. See encode_lock_ids().
+  std::string_view deferred_read_keys = {};
+  // If not 0, the write draws the same random numbers as its first attempt, which had this time.
+  std::uint64_t first_attempt_time_ms = 0;
+  // The shard refuses the write if it publishes, because the message could overtake an earlier one.
+  bool must_not_publish = false;
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

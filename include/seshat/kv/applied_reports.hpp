@@ -229,8 +229,8 @@ class ReadyKeyReports : public ApplyReportQueue<ReadyKeys> {
   void mark_all_changed() { batch_report().all_keys_changed = true; }
 };
 
-// Maps each Redis database to its storage number, which identifies the database in row keys. Other
-// threads read the numbers through a seqlock.
+// Maps each Redis database to its storage number, which identifies the database in row keys. The
+// numbers change together with the rows, under Storage::visibility_mutex().
 class DatabaseStorageNumbers {
  public:
   DatabaseStorageNumbers() {
@@ -238,32 +238,12 @@ class DatabaseStorageNumbers {
       storage_numbers_[i] = DatabaseStates::initial_storage_number(i);
   }
 
-  // ---- Reading
-  // Returns the seqlock counter. It is odd while the storage numbers are changing.
-  [[nodiscard]] std::uint64_t seqlock_version() const { return seqlock_version_; }
   [[nodiscard]] std::uint32_t storage_number(std::uint32_t database) const {
     return storage_numbers_[database];
   }
-  // Returns true if the databases' storage numbers are the same as when seqlock_version() returned
-  // `version`. If the result is false, the caller may have read rows of the wrong database.
-  [[nodiscard]] bool is_unchanged_since(std::uint64_t version) const {
-    return version % 2 == 0 && seqlock_version_ == version;
-  }
-
-  // ---- Applying
-  // If `next_databases` changes the storage number of any database, begins a seqlock write to warn
-  // readers. Call this function before the writes of the applied log entries become visible.
-  void begin_renumbering(const DatabaseStates& next_databases) {
-    if (seqlock_version_ % 2 == 0 && have_storage_numbers_changed(next_databases))
-      ++seqlock_version_;
-  }
-  // Publishes the databases' new storage numbers to other threads. The writes of the applied log
-  // entries must already be visible to readers.
-  void finish_renumbering(const DatabaseStates& databases) {
-    if (seqlock_version_ % 2 == 0 && !have_storage_numbers_changed(databases)) return;
-    if (seqlock_version_ % 2 == 0) ++seqlock_version_;
-    set_storage_numbers(databases);
-    ++seqlock_version_;
+  // Only the thread that applies entries may call it.
+  void publish(const DatabaseStates& databases) {
+    if (have_storage_numbers_changed(databases)) set_storage_numbers(databases);
   }
 
  private:
@@ -290,8 +270,6 @@ class DatabaseStorageNumbers {
     }
   }
 
-  // The seqlock counter for `storage_numbers_`. It is odd while the numbers are changing.
-  std::atomic<std::uint64_t> seqlock_version_{0};
   // Maps a database index, as passed to SELECT, to the number that identifies the database on disk.
   std::array<std::atomic<std::uint32_t>, kMaxDatabases> storage_numbers_{};
   // How many databases from 16 on lack their initial number. for_each() skips an empty one that has

@@ -62,7 +62,7 @@ struct LazyExpiryCheckTimes {
 
 // The arguments and context of one call of a read command.
 struct ReadCall {
-  const OrderedMap& rows;
+  const OrderedMap& rows;  // they do not change during the call
   Args args;
   Slot slot;  // the slot of the first key
   ReadScratch& scratch;
@@ -77,8 +77,8 @@ struct ReadCall {
   // The number that identifies `database` in row keys (format/databases.hpp). A scan outside a
   // transaction or script ignores this field, and reads the number from `rows`.
   std::uint32_t database_storage_number = 0;
-  // The seed for commands that choose elements at random. In a log entry, every replica uses the
-  // same seed. 0 means that the command picks its own seed.
+  // The seed for commands that choose elements at random. Every replica and every attempt uses
+  // the same seed. 0 means that the command picks its own seed.
   std::uint64_t random_seed = 0;
   // Where a blocking command may store the arguments for its retry. Null if the request can't
   // block.
@@ -88,12 +88,8 @@ struct ReadCall {
   // This node's last access times of keys, for OBJECT IDLETIME. Null when the read runs in a log
   // entry: the times differ between replicas, but the reply must not.
   KeyAccessTimes* key_access_times = nullptr;
-  // Each database's storage number, for scripts that call SELECT. Null when the read runs in a log
-  // entry.
-  const DatabaseStorageNumbers* database_storage_numbers = nullptr;
   std::string_view permissions = {};            // a script's ACL rules; empty: no restrictions
   std::uint64_t max_memory_bytes = 0;           // a script's memory limit, as in Operation
-  bool reads_snapshot = false;                  // `rows` is a snapshot that does not change
   KeyScope scope = {};                          // the keys that a script may use
   ScriptCallRecorder* call_recorder = nullptr;  // may be null
   // The keys that the shard does not own. Scans skip them. May be null.
@@ -106,6 +102,9 @@ struct ReadCall {
   std::uint64_t max_steps = kMinReadStepLimit;
   bool is_in_transaction_or_script = false;
 
+  // Release 1.2 looks up some keys a second time, to notice a concurrent write. That is needless
+  // now, but the lookups count towards the work limit of a log entry.
+  [[nodiscard]] bool must_repeat_lookups() const { return cluster_version < ClusterVersion::k2_0; }
   // Returns the clock values by which this read decides whether a key has expired.
   [[nodiscard]] ExpiryCheckTimes expiry_check_times() const;
 

@@ -273,6 +273,11 @@ class Keyspace {
   void set_collection_id_prefix(std::uint64_t prefix) { collection_id_prefix_ = prefix; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry_index) { random_seed_ = entry_index.value; }
+  // Makes next_random() repeat the numbers of the entry with this index and time.
+  void repeat_random_numbers_of(Index entry_index, std::uint64_t time_ms) {
+    random_seed_ = entry_index.value;
+    random_time_ms_ = time_ms;
+  }
   // Makes sure that the scan for expired keys finds keys that expire at `expires_at_ms` or later,
   // even if the scan has already passed that time (kv/expiry.hpp).
   void schedule_expiry_scan(std::uint64_t expires_at_ms) {
@@ -444,6 +449,7 @@ class Keyspace {
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = entry_index_.value;
+  std::optional<std::uint64_t> random_time_ms_;  // nullopt: the time of this entry
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_prefix_ = 0;
   KeyAccessObserver* key_access_observer_ = nullptr;
@@ -734,7 +740,8 @@ inline collections::CollectionId Keyspace::new_collection_id(std::string_view ke
 
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
-  std::uint64_t random_state = random_seed_ * kSplitmix64Step ^ applied_state_.time_ms;
+  std::uint64_t random_state =
+      random_seed_ * kSplitmix64Step ^ random_time_ms_.value_or(applied_state_.time_ms);
   random_state += random_call_count_++ * kSplitmix64Step;
   return splitmix64(random_state);
 }

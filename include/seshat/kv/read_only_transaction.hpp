@@ -16,8 +16,8 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/base/random.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/repeatable_read.hpp"
 #include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/kv/transaction.hpp"
 
@@ -76,7 +76,7 @@ inline Lookup run_transaction_part(const ReadCall& part, KeyAccessTimes* access_
 
 // Returns kAbsent if the transaction needs a log entry after all.
 inline Lookup run_read_only_transaction(const ReadCall& call, resp::Writer& reply) {
-  const RepeatableReadMap rows(call);
+  std::uint64_t random_state = call.random_seed;
   const ExpiryCheckTimes times = call.expiry_check_times();
   const std::size_t reply_size_before = reply.size();
   const auto stop = [&](Lookup reason) {
@@ -88,23 +88,24 @@ inline Lookup run_read_only_transaction(const ReadCall& call, resp::Writer& repl
   while (!in.at_end()) {
     const Args args = in.take_arguments(in.take_number());
     const bool asks_for_version = args.size() == 1 && args[0].empty();
-    ReadCall part{rows, asks_for_version ? call.args.first(2 + key_count) : args, 0, call.scratch,
-                  times};
+    ReadCall part{call.rows, asks_for_version ? call.args.first(2 + key_count) : args, 0,
+                  call.scratch, times};
     part.first_key_position = kNoKeyPosition;
     part.budget = call.budget;
     part.database = call.database;
     part.database_storage_number = call.database_storage_number;
     part.is_in_transaction_or_script = true;
+    part.random_seed = splitmix64(random_state);
     if (const Lookup lookup = asks_for_version
                                   ? reply_with_version_of_keys(part, reply)
                                   : run_transaction_part(part, call.key_access_times, reply);
         lookup != Lookup::kFound)
-      return stop(rows.result_after_stop(lookup));
+      return stop(lookup);
     if (call.scratch.is_budget_exceeded ||
         reply.size() - reply_size_before > call.budget.max_memory_bytes)
       return stop(call.budget.must_finish_quickly ? Lookup::kNotInMemory : Lookup::kAbsent);
   }
-  return rows.is_read_set_unchanged() ? Lookup::kFound : stop(Lookup::kNotInMemory);
+  return Lookup::kFound;
 }
 
 inline constexpr Command kReadOnlyTransactionCommand{.name = "seshat.reads",

@@ -13,11 +13,14 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
+#include <mutex>
 #include <optional>
 #include <string>
 
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/cluster/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/replica_progress.hpp"
 #include "seshat/format/records.hpp"
@@ -40,6 +43,14 @@ struct WriteTicket {
 
   [[nodiscard]] bool was_refused() const { return index == Index{} && forwarded_request_id == 0; }
   friend bool operator==(const WriteTicket&, const WriteTicket&) = default;
+};
+
+// All that a read needs from a shard, as it was at one moment.
+struct ShardView {
+  std::shared_ptr<const OrderedMap> rows;  // lookups may wait for the disk
+  std::shared_ptr<const ShardAccessState> access_state;
+  std::uint32_t storage_number = 0;  // of the read's database
+  std::uint64_t applied_time_ms = 0;
 };
 
 // A backup that has begun: its id for further calls, and its metadata.
@@ -184,6 +195,19 @@ class ReplicatedStore {
   // Returns a view of the group's rows that never reads the disk. Looking up a row that is not
   // cached returns kNotInMemory.
   [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
+  // Returns the mutex that keeps cached_rows(), access_state(), database_storage_numbers() and the
+  // applied time from changing. Hold it for one short read.
+  [[nodiscard]] virtual std::mutex& visibility_mutex(GroupId group) = 0;
+  // Returns the group's present state, for work that read_from_disk() runs. Call it on that thread.
+  [[nodiscard]] virtual ShardView open_view(GroupId group, std::uint32_t database) = 0;
+  // The same for a read that runs later. The view becomes empty when the node is destroyed.
+  [[nodiscard]] virtual std::shared_ptr<const ShardView> hold_view(GroupId group,
+                                                                   std::uint32_t database) = 0;
+  // Returns whether this node can expect to apply the next writes of the group soon.
+  [[nodiscard]] virtual bool can_pause_before_writes(GroupId group) const = 0;
+  // Calls `callback` once, just before this node applies `write`, or when it gives up.
+  virtual void pause_before_write(GroupId group, WriteTicket write,
+                                  ApplyPauses::Callback callback) = 0;
   // Returns the storage number of each database, which identifies it in row keys. Any thread may
   // use the result.
   [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(

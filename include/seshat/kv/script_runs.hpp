@@ -17,9 +17,8 @@
 // writes are undone. On the event loop, an entry's scripts may take only about a millisecond. If
 // they need more time, the entry is applied again on another thread.
 //
-// Guarantees: A read sees all data as it was at one moment, although another thread may be applying
-//             entries. When the script ends, the rows that it read are read again in one step. If
-//             any has changed, the script runs again.
+// Guarantees: A script that runs twice looks like one run. If it may write and has drawn a random
+//             number or read the time, its run as a read does not count, whatever it has drawn.
 // Threads:    any. Each thread that runs scripts has its own interpreter. A read on the event loop
 //             is limited to kMaxEventLoopLuaSteps.
 #ifndef SESHAT_KV_SCRIPT_RUNS_HPP
@@ -38,14 +37,15 @@
 #include <vector>
 
 #include "seshat/base/hash.hpp"
+#include "seshat/base/random.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/key_scope.hpp"
 #include "seshat/kv/keyspace.hpp"
 #include "seshat/kv/permissions.hpp"
-#include "seshat/kv/repeatable_read.hpp"
 #include "seshat/kv/script_calls.hpp"
+#include "seshat/kv/script_source.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/script.hpp"
 #include "seshat/script/library_function.hpp"
@@ -531,13 +531,22 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
       return true;
     }
     if (is_publish_call || command->is_write()) return stop_script(Lookup::kAbsent);
+    // SRANDMEMBER, HRANDFIELD, ZRANDMEMBER and RANDOMKEY.
+    has_drawn_ = has_drawn_ || command->name == "time" ||
+                 command->name.substr(0, 5).find("rand") != std::string_view::npos;
     if (!command->accesses_keys()) {
       run_keyless_command(known_commands_, *command, args, expiry_check_times_.latest_time_ms(),
                           writer);
       return true;
     }
-    const std::uint32_t storage_number =
-        read_call_.database_storage_numbers->storage_number(selected_database_);
+    std::uint32_t storage_number = read_call_.database_storage_number;
+    if (selected_database_ != read_call_.database) {
+      std::string row;
+      AppliedState state;
+      const Lookup lookup = read_applied_state(budgeted_map_, row, state);
+      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return stop_script(lookup);
+      storage_number = state.databases.storage_number(selected_database_);
+    }
     record_key_accesses(read_call_.key_access_times, *command, args, storage_number);
     ReadScratch scratch;
     ReadCall command_read_call{budgeted_map_, args, 0, scratch, expiry_check_times_};
@@ -545,6 +554,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
     command_read_call.database = selected_database_;
     command_read_call.database_storage_number = storage_number;
     command_read_call.is_in_transaction_or_script = true;
+    command_read_call.random_seed = splitmix64(random_state_);
     command_read_call.budget = {read_call_.budget.max_memory_bytes, Budget::kUnlimited,
                                 read_call_.budget.must_finish_quickly};
     const Lookup lookup = command->read(command_read_call, writer);
@@ -564,6 +574,8 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
   // Returns why the script was stopped: kAbsent if it tried to write, or else the result of the
   // read that failed. Returns kFound if the script was not stopped.
   [[nodiscard]] Lookup stop_reason() const { return stop_reason_; }
+  // Returns whether the script has called a command whose reply differs from run to run.
+  [[nodiscard]] bool has_drawn() const { return has_drawn_; }
 
  private:
   [[nodiscard]] std::uint32_t selected_database() const override { return selected_database_; }
@@ -579,14 +591,14 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
   const bool is_read_only_;
   std::uint32_t selected_database_;
   Lookup stop_reason_ = Lookup::kFound;
+  std::uint64_t random_state_ = read_call_.random_seed;
+  bool has_drawn_ = false;
 };
 
 // Runs a script without a log entry and appends its reply. Returns kAbsent if the script wants to
-// write, and kNotInMemory if it must run on another thread. The caller may already have read rows
-// through `map`.
-inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& map,
-                                 const script::ScriptCall& script, bool is_read_only,
-                                 resp::Writer& reply) {
+// write, and kNotInMemory if it must run on another thread.
+inline Lookup run_script_as_read(const ReadCall& call, const script::ScriptCall& script,
+                                 bool is_read_only, resp::Writer& reply) {
   script::Interpreter& lua = thread_local_interpreter();
   if (!lua.init_error().empty()) {
     return reply_with_error(reply, "ERR scripts can't run here: " + std::string(lua.init_error()));
@@ -596,15 +608,21 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
   limits.max_steps = limits.must_finish_quickly ? kMaxEventLoopLuaSteps
                                                 : static_cast<std::int64_t>(call.max_steps);
   const BudgetedMap budgeted_map(
-      map, static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
+      call.rows, static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
   ReadPathScriptHost host(call, budgeted_map, is_read_only);
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
-  limits.random_seed = static_cast<std::uint32_t>(call.expiry_check_times().latest_time_ms());
+  limits.random_seed = static_cast<std::uint32_t>(call.random_seed);
   const std::size_t reply_size_before_script = reply.size();
-  const std::uint64_t seqlock_version = call.database_storage_numbers->seqlock_version();
+  const std::uint64_t draw_count_before = lua.random_draw_count();
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
-  if (host.stop_reason() != Lookup::kFound) return map.result_after_stop(host.stop_reason());
+  const bool has_drawn = host.has_drawn() || lua.random_draw_count() != draw_count_before;
+  if (has_drawn && !is_read_only && host.stop_reason() != Lookup::kFailed &&
+      !is_proven_read_only(script.body, commands_for_scripts(call.cluster_version))) {
+    reply.cut_back(reply_size_before_script);
+    return Lookup::kAbsent;
+  }
+  if (host.stop_reason() != Lookup::kFound) return host.stop_reason();
   if (interpreter_stop_reason != script::StopReason::kNone) {
     if (call.budget.must_finish_quickly) return Lookup::kNotInMemory;
     if (!is_read_only_variant(call.args[0])) return Lookup::kAbsent;  // an entry has other limits
@@ -615,11 +633,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const RepeatableReadMap& 
         reply, std::string(kScriptStoppedErrorPrefix)
                    .append(budgeted_map.is_over_budget() ? kStepLimitReason : kMemoryLimitReason));
   }
-  if (map.is_read_set_unchanged() &&
-      call.database_storage_numbers->is_unchanged_since(seqlock_version))
-    return Lookup::kFound;
-  reply.cut_back(reply_size_before_script);
-  return Lookup::kNotInMemory;
+  return Lookup::kFound;
 }
 
 #else

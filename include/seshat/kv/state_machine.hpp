@@ -351,7 +351,6 @@ inline Result<AppliedState> KeyValueStateMachine::load_state(const OrderedMap& m
   state_ = *state;
   digest_tracker_.reset_to_state(state_);
   earliest_expiry_in_batch_ms_ = Keyspace::kNeverExpires;
-  database_storage_numbers_.begin_renumbering(state_.databases);
   ready_key_reports_.begin_batch();
   ready_key_reports_.mark_all_changed();
   changed_key_reports_.begin_batch();
@@ -360,7 +359,7 @@ inline Result<AppliedState> KeyValueStateMachine::load_state(const OrderedMap& m
 }
 
 inline void KeyValueStateMachine::publish_applied_state() {
-  database_storage_numbers_.finish_renumbering(state_.databases);
+  database_storage_numbers_.publish(state_.databases);
   applied_time_ms_ = state_.time_ms;
   applied_cluster_version_.store(state_.cluster_version, std::memory_order_release);
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
@@ -391,8 +390,7 @@ inline Result<std::vector<Outcome>> KeyValueStateMachine::apply(
   if (outcomes && outcomes->size() == 1 && outcomes->front().kind == Outcome::Kind::kLimitExceeded)
     allow_retry(outcomes->front(), entries.front(), options, batch);
   executed_index_ = state_.applied_index.value;
-  outcomes ? database_storage_numbers_.begin_renumbering(state_.databases)
-           : roll_back_lock_and_move_state();
+  if (!outcomes) roll_back_lock_and_move_state();
   total_work_units_ += work_units;
   free_large_buffers();
   return outcomes;
@@ -405,12 +403,12 @@ inline void KeyValueStateMachine::allow_retry(Outcome& outcome, const raft::Entr
   const bool needs_more_steps = operation.step_budget == StepBudget::kSmall &&
                                 operation.max_steps > Operation::kDefaultMaxSteps &&
                                 outcome.detail_as<Outcome::Limit>() == Outcome::kOutOfSteps;
-  if (!has_reads && !needs_more_steps) return;
+  if (!has_reads && !needs_more_steps && !operation.must_not_publish) return;
   const bool is_awaited = options.awaited_entries.includes(entry.index) ||
                           options.awaited_entries.includes(operation.origin);
   outcome = {.kind = Outcome::Kind::kRetry,
              .reply = std::string(is_awaited ? detail::entry_payload(entry) : ""),
-             .was_slow = !has_reads,
+             .was_slow = !has_reads && needs_more_steps,
              .detail = entry.index,
              .origin = outcome.origin};
   access_state_writer_.refuse_later_entries(operation, entry.index, batch);
@@ -492,6 +490,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (is_recording_key_move) keyspace.attach_observer(move_change_recorder_);
   if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
+  if (const Operation& operation = decoded_operation_; operation.first_attempt_time_ms != 0)
+    keyspace.repeat_random_numbers_of(operation.first_attempt_index,
+                                      operation.first_attempt_time_ms);
   keyspace.attach_observer(ready_key_reports_);
   keyspace.attach_observer(changed_key_reports_);
   keyspace.attach_observer(key_access_times_);
@@ -769,8 +770,11 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
                    .detail = context.keyspace.exceeded_limit()};
   }
   counted_reply_bytes_ = reply_bytes;
-  if (key_event_collector_.has_published_message()) outcome.detail = context.keyspace.entry_index();
-  return outcome;
+  if (!key_event_collector_.has_published_message()) return outcome;
+  outcome.detail = context.keyspace.entry_index();
+  if (!context.operation.must_not_publish) return outcome;
+  if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
+  return Outcome{Outcome::Kind::kLimitExceeded};  // allow_retry() makes it a refusal
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContext& context) {

@@ -61,9 +61,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   void update_forwarding_timeouts() {
     const WriteLimits& limits = environment_.write_limits;
     request_forwarder_.set_reply_timeout_ms(limits.forwarding_timeout_ms());
-    request_forwarder_.set_slow_leader_timeout_ms(
-        environment_.config.limits.request_timeout_secs * 1000 +
-        kSlowWriteTimeoutFactor * limits.slow_write_duration_ms());
+    request_forwarder_.set_slow_leader_timeout_ms(slow_leader_timeout_ms());
   }
 
   [[nodiscard]] RequestForwarder& request_forwarder() { return request_forwarder_; }
@@ -71,8 +69,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool update_pending_elections() {
     return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
-  // Ends all backups, which releases their storage snapshots. Do not use this object afterwards.
-  void end_all_backups() { backup_service_.reset(); }
+  // Releases the storage's views that backups and reads hold. Do not use this object afterwards.
+  void release_views() {
+    backup_service_.reset();
+    for (const std::weak_ptr<ShardView>& held_view : held_views_) {
+      if (const std::shared_ptr<ShardView> view = held_view.lock()) *view = {};
+    }
+  }
   // Returns the number of reads by this node's clients.
   [[nodiscard]] std::uint64_t client_read_count() const { return client_read_count_; }
   [[nodiscard]] bool is_idle() const {
@@ -92,6 +95,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       shards_with_open_transactions.push_back(
           {shard->id(), shard_access_state, shard->raft().is_leader(), is_caught_up});
     }
+    std::erase_if(held_views_, [](const auto& view) { return view.expired(); });
     wake_shard_change_waiters(true);
     transaction_coordinator_.tick(shards_with_open_transactions);
   }
@@ -308,6 +312,36 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
     return environment_.storage.nonblocking_view(group);
   }
+  [[nodiscard]] std::mutex& visibility_mutex(GroupId group) override {
+    return environment_.storage.visibility_mutex(group);
+  }
+  [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
+    return environment_.groups[group].open_view(database);
+  }
+  [[nodiscard]] std::shared_ptr<const ShardView> hold_view(GroupId group,
+                                                           std::uint32_t database) override {
+    const auto view = std::make_shared<ShardView>(open_view(group, database));
+    held_views_.push_back(view);
+    return view;
+  }
+  // A follower's entries may stop coming if its disk is low, or if its replica is to move away.
+  [[nodiscard]] bool can_pause_before_writes(GroupId group) const override {
+    const Shard& shard = environment_.groups[group];
+    if (shard.raft().is_leader()) return true;
+    const ClusterMember& member = environment_.local_member;
+    const bool keeps_replica =
+        member.membership().member_state(member.id()) == MemberState::kActive &&
+        (!shard.replica().is_partially_replicated() ||
+         std::ranges::count(routing_table().find_group(group)->replicas, member.id()) != 0);
+    return keeps_replica && placement().has_local_replica(group) && shard.is_caught_up() &&
+           !environment_.storage.disk_low() && !is_replication_paused(group) &&
+           !environment_.snapshot_exchange.has_incoming_snapshot(group);
+  }
+  void pause_before_write(GroupId group, WriteTicket write,
+                          ApplyPauses::Callback callback) override {
+    environment_.groups[group].replica().pause_before(
+        write.index, write.forwarded_request_id, slow_leader_timeout_ms(), std::move(callback));
+  }
   // Returns each database's storage number: the number that identifies the database in row keys.
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
       GroupId group) const override {
@@ -391,6 +425,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   static constexpr std::size_t kUnlimitedSize = WriteLimits::kUnlimitedSize;
 
   [[nodiscard]] const Placement& placement() const { return environment_.local_member.placement(); }
+  // Returns how long a write may take if a slow write is ahead of it.
+  [[nodiscard]] std::uint64_t slow_leader_timeout_ms() const {
+    return environment_.config.limits.request_timeout_secs * 1000 +
+           kSlowWriteTimeoutFactor * environment_.write_limits.slow_write_duration_ms();
+  }
   [[nodiscard]] std::unique_ptr<BackupService> make_backup_service() {
     return std::make_unique<BackupService>(BackupService::Environment{
         environment_.storage, environment_.clock, environment_.post,
@@ -575,6 +614,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   std::unique_ptr<BackupService> backup_service_ = make_backup_service();
   // The pending calls of run_on_shard_change_or_tick().
   std::vector<ShardChangeWaiter> shard_change_waiters_;
+  std::vector<std::weak_ptr<ShardView>> held_views_;
   std::uint64_t client_read_count_ = 0;
   std::vector<GroupInfo> previous_shards_;  // the shards at the last call of on_shard_map_changed()
   // The hash slots that have recently moved away from this node's shards.

@@ -28,6 +28,7 @@
 #include "seshat/kv/expiry.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/leader_clock.hpp"
+#include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/kv/users.hpp"
 #include "seshat/node/delays.hpp"
@@ -94,8 +95,7 @@ class Shard final : public Group {
     state_machine_.key_access_times().set_current_time(environment_.clock.now_ms());
     apply_lag_tracker_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
                                      known_commit_index(), raft().last_applied());
-    if (apply_lag_ms() <= kMaxCaughtUpLagMs)
-      client_caches_fresh_at_ms_ = environment_.clock.now_ms();
+    if (is_caught_up()) client_caches_fresh_at_ms_ = environment_.clock.now_ms();
     commit_stall_detector_.record_sample(
         environment_.clock.now_ms(),
         raft().log_is_full() || raft().log().last_index() > raft().commit_index(),
@@ -160,6 +160,18 @@ class Shard final : public Group {
   [[nodiscard]] const PublishedAccessState& access_state() const {
     return state_machine_.access_state();
   }
+  // Returns the shard's present state. Any thread may call it.
+  [[nodiscard]] ShardView open_view(std::uint32_t database) const {
+    ShardView view;
+    view.rows = environment_.storage.open_view(id_, [&] {
+      view.access_state = access_state().latest();
+      view.storage_number = database_storage_numbers().storage_number(database);
+      view.applied_time_ms = last_applied_time_ms();
+    });
+    return view;
+  }
+  // Returns whether this node applies entries about as soon as they are committed.
+  [[nodiscard]] bool is_caught_up() const { return apply_lag_ms() <= kMaxCaughtUpLagMs; }
   // Returns the recorder of writes to keys that are moving to another shard.
   [[nodiscard]] MoveChangeRecorder& move_change_recorder() {
     return state_machine_.move_change_recorder();

@@ -98,6 +98,10 @@ class Interpreter {
   // Returns the cost of the last run() in steps (simple Lua instructions). Compiling is not
   // counted.
   [[nodiscard]] std::uint64_t last_run_steps() const { return last_run_steps_; }
+  // Returns how often all scripts so far have called math.random().
+  [[nodiscard]] std::uint64_t random_draw_count() const {
+    return runtime_.math_random.draw_count();
+  }
   // Compiles a script without running it. On failure, appends an error and returns false.
   [[nodiscard]] bool compile(const ScriptCall& script, resp::Writer& reply) {
     const bool is_compiled = compile_or_restore(script, false, reply) != nullptr;

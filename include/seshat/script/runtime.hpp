@@ -99,12 +99,15 @@ class Random {
   void seed(std::uint32_t seed) { state_ = (std::uint64_t{seed} << 16) + 0x330E; }
   // Returns a number from 0 to 2^31 - 1.
   [[nodiscard]] std::uint32_t next() {
+    ++draw_count_;
     state_ = (state_ * 0x5DEECE66D + 0xB) & ((std::uint64_t{1} << 48) - 1);
     return static_cast<std::uint32_t>(state_ >> 17);
   }
+  [[nodiscard]] std::uint64_t draw_count() const { return draw_count_; }
 
  private:
   std::uint64_t state_ = 0x1234ABCD330E;
+  std::uint64_t draw_count_ = 0;
 };
 
 // The settings of cjson. "Invalid numbers" are numbers that JSON does not allow, such as NaN,

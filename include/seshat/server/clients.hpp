@@ -220,6 +220,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   [[nodiscard]] bool is_under_client_memory_limit() const override {
     return client_memory_limit_bytes_ == 0 || memory_bytes() <= client_memory_limit_bytes_;
   }
+  [[nodiscard]] bool is_client_memory_scarce() const override {
+    return client_memory_limit_bytes_ != 0 && memory_bytes() > client_memory_limit_bytes_ / 4;
+  }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return max_reply_bytes_; }
   // Applies the latest changes to the cluster's ACL users, and updates the clients' permissions.
   void on_acl_users_changed() override;
@@ -269,9 +272,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void handle_socket_event(SocketEvent& event);
   void start_next_read(const ClientPtr& client) {
     // If memory is scarce, shrink an empty input buffer to leave room for other clients' requests.
-    if (client->try_begin_read(client_memory_limit_bytes_ != 0 &&
-                               memory_bytes() > client_memory_limit_bytes_ / 4))
-      io_threads_.read(client);
+    if (client->try_begin_read(is_client_memory_scarce())) io_threads_.read(client);
   }
   void handle_read(const ClientPtr& client, const asio::error_code& error, std::size_t bytes_read);
   // Completes a write that had to wait for the client, or was made by an I/O thread.

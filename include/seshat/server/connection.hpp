@@ -108,7 +108,10 @@ class Connection {
   // Returns the next replies to send, or an empty string if there are none.
   [[nodiscard]] const std::string& peek_output() const { return reply_queue_.peek_output(); }
   // Removes the replies that peek_output() shows, and assigns them to `destination`.
-  void take_output(std::string& destination) { reply_queue_.take_output(destination); }
+  void take_output(std::string& destination) {
+    reply_queue_.take_output(destination);
+    in_flight_requests_.resume_deferred_read();
+  }
   // If the next output is a long Pub/Sub message, removes the message and returns it without
   // copying. Returns null otherwise.
   [[nodiscard]] SharedText take_large_shared_message() {

@@ -190,6 +190,12 @@ class ReplyQueue {
   [[nodiscard]] std::size_t output_bytes() const {
     return owned_block_bytes_ + shared_message_bytes_ + output_buffer_.capacity();
   }
+  // Returns the size of the replies in the output.
+  [[nodiscard]] std::size_t unsent_reply_bytes() const {
+    return owned_block_bytes_ + output_buffer_.size();
+  }
+  // Returns the memory of the requests in the queue and of their replies.
+  [[nodiscard]] std::size_t queued_bytes() const { return reply_memory_bytes_; }
   // Returns how many bytes of pending output are Pub/Sub messages shared with other clients.
   [[nodiscard]] std::size_t shared_message_bytes() const { return shared_message_bytes_; }
   // Returns the memory used by the queue and its output. Shared messages are not counted.

@@ -41,7 +41,6 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/called_commands.hpp"
-#include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -71,6 +70,8 @@ class ConnectionHost {
   virtual void schedule_connection(std::uint64_t connection_id) = 0;
   // Returns whether clients are within their memory limit. If not, reads wait for a loop iteration.
   [[nodiscard]] virtual bool is_under_client_memory_limit() const { return true; }
+  // Returns whether clients use so much of that limit that no memory should be spent for speed.
+  [[nodiscard]] virtual bool is_client_memory_scarce() const { return false; }
   // Returns whether the client has closed its sending side, even if some of its input is unread.
   [[nodiscard]] virtual bool has_hung_up(std::uint64_t /*connection_id*/) const { return false; }
   // Returns the maximum size of a reply.
@@ -200,17 +201,9 @@ class Request : public Waiter, public OrderedRequest {
   [[nodiscard]] std::uint64_t retry_wait_ms() const;
 
   // ---- For RequestOrder
-  // Runs the request again, with the current shard map.
+  // Runs the request again, with the current shard map. A deferred read continues on its view.
   virtual void restart() {}
   [[nodiscard]] bool can_follow_writes() const;
-
-  // ---- For reads that the log entry of a later write carries (kv/carried_reads.hpp)
-  [[nodiscard]] virtual std::string encode_carried_read() const { return {}; }
-  virtual void finish_carried_read(const Outcome& /*outcome*/) {}
-  // Returns whether `outcome` fits this request. An outcome from another node must be checked.
-  [[nodiscard]] virtual bool is_valid_outcome(const Outcome& outcome) const {
-    return kv::is_valid_outcome(outcome, false, 1);
-  }
 
   // Releases the request's resources. InFlightRequests::finish() calls this function before
   // completing the reply.
@@ -278,27 +271,30 @@ class Request : public Waiter, public OrderedRequest {
 // The estimate follows the client's recent replies. A larger reply raises it at once, and a smaller
 // reply at most halves it. The estimate never falls below 1/32 of the maximum value size. So the
 // values in flight take at most 32 times ReplyQueue::kMaxReservedBytes, even if all of them have
-// the maximum size. That is half the usual output limit.
+// the maximum size. That is half the usual output limit. A deferred read needs no such floor,
+// because it runs only when its client has room for the reply.
 class ValueSizeEstimate {
  public:
   explicit ValueSizeEstimate(std::size_t max_value_bytes)
-      : max_estimate_bytes_(max_value_bytes), estimate_bytes_(max_value_bytes) {}
+      : max_bytes_(max_value_bytes), recent_bytes_(max_value_bytes) {}
   // Returns the estimated size of one stored value.
-  [[nodiscard]] std::size_t bytes() const { return estimate_bytes_; }
+  [[nodiscard]] std::size_t bytes() const { return at_least(std::max(kMinBytes, max_bytes_ / 32)); }
+  [[nodiscard]] std::size_t bytes_for_deferred_read() const { return at_least(kMinBytes / 4); }
   // Updates the estimated size of one value from a reply of `reply_bytes`. `value_count` is the
   // number of stored values in that reply.
   void record_reply(std::size_t reply_bytes, std::size_t value_count) {
-    const std::size_t min_bytes =
-        std::min(max_estimate_bytes_, std::max(kMinEstimateBytes, max_estimate_bytes_ / 32));
-    estimate_bytes_ = std::clamp(std::max(reply_bytes / value_count, estimate_bytes_ / 2),
-                                 min_bytes, max_estimate_bytes_);
+    recent_bytes_ = std::min(std::max(reply_bytes / value_count, recent_bytes_ / 2), max_bytes_);
   }
 
  private:
-  static constexpr std::size_t kMinEstimateBytes = 65'536;
-  // The upper bound of the estimate, which is also its initial value.
-  std::size_t max_estimate_bytes_;
-  std::size_t estimate_bytes_;
+  static constexpr std::size_t kMinBytes = 65'536;
+
+  [[nodiscard]] std::size_t at_least(std::size_t min_bytes) const {
+    return std::max(recent_bytes_, std::min(min_bytes, max_bytes_));
+  }
+
+  std::size_t max_bytes_;  // the upper bound of the estimate, which is also its initial value
+  std::size_t recent_bytes_;
 };
 
 // Limits a connection's writes in flight, so that slow writes don't hold up other clients.
@@ -317,7 +313,6 @@ class SlowWriteLimiter {
     if (was_last_write_slow_) return in_flight_write_count_ == 0;
     return possibly_slow_write_count_ < possibly_slow_write_limit_ || !may_be_slow(command);
   }
-  [[nodiscard]] bool has_write_in_flight() const { return in_flight_write_count_ != 0; }
   [[nodiscard]] bool has_possibly_slow_write() const { return possibly_slow_write_count_ != 0; }
   // Counts a new write as in flight.
   void begin_write(bool may_be_slow) {
@@ -462,18 +457,41 @@ class InFlightRequests {
   }
   // Keeps later requests from starting until `request` is answered.
   void delay_later_requests(Request& request) { order.delay_later_requests(request); }
-  // Returns whether a request of this size may share a log entry with its neighbors. A connection
-  // whose recent replies were large would only get the entry refused.
-  [[nodiscard]] bool can_share_entry(std::size_t size_bytes, std::size_t max_size_bytes) const {
-    return size_bytes <= max_size_bytes &&
-           estimated_value_bytes() <= carried_reads::kMaxReplyBytes &&
-           host.limits().max_request_size_bytes >= carried_reads::kMaxTotalReplyBytes;
-  }
   // For each shard, the log index of this connection's last refused write. A shard refuses a write
   // when a key is locked or has moved (kv/shards/access_state.hpp).
   std::map<GroupId, Index> last_refused_write_by_shard;
   // Replaces a request with a MultiShardRequest, after resharding has split its keys among shards.
   std::function<void(Request&, Args)> rerun_as_multi_shard;
+
+  // ---- Deferred reads (server/requests/deferred_reads.hpp)
+  // Lowers the reservation of a read that has been deferred.
+  void reserve_for_deferred_read(Request& request) {
+    const std::size_t reply_bytes =
+        request.max_reply_value_count_ * value_size_estimate_.bytes_for_deferred_read();
+    replies.reserve(request, std::min(request.reserved_bytes, request.memory_bytes + reply_bytes));
+  }
+  // Returns whether another reply may be built while `waiting_bytes` wait to be sent.
+  [[nodiscard]] bool has_room_for_reply(std::size_t waiting_bytes) const {
+    return waiting_bytes < Replies::kMaxCoalescedBytes ||
+           (waiting_bytes < Replies::kMaxReservedBytes && !host.is_client_memory_scarce());
+  }
+  // Returns whether a read must keep its view, because the client has no room for the reply. If so,
+  // resume_deferred_read() is called again.
+  [[nodiscard]] bool must_wait_for_client(GroupId group);
+  // Lets the oldest request run, if it is a read that has a view.
+  void resume_deferred_read() {
+    if (!order.has_deferred_reads()) return;
+    Request* oldest = order.find([](const Request&) { return true; });
+    if (oldest->state() == Request::State::kDeferred) oldest->restart();
+  }
+  // Returns a function that calls `work(requests, arguments...)`, unless this object is destroyed.
+  template <class Work>
+  [[nodiscard]] auto while_alive(Work work) {
+    if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
+    return [weak_requests = std::weak_ptr(lifetime_token_), work](auto... arguments) {
+      if (const auto requests = weak_requests.lock()) work(**requests, arguments...);
+    };
+  }
 
   // ---- Waiting for keys
   // Returns whether a command such as BLPOP is blocked or may yet block. Later requests must wait.
@@ -524,6 +542,7 @@ class InFlightRequests {
     });
     if (first_dropped != nullptr) drop_waiting_requests_from(*first_dropped);
     on_end_of_input();
+    resume_deferred_read();
   }
   // Ends the waiting requests from `first` on, without running them. The newest goes first, so that
   // none gets its turn. Call it only if their replies are discarded.
@@ -560,6 +579,8 @@ class InFlightRequests {
   std::map<GroupId, std::uint64_t> leader_served_read_counts;
   SlowWriteLimiter slow_write_limiter;
   Request* blocking_request = nullptr;  // the request that is blocked on keys or may yet block
+  std::uint64_t last_deferral_id = 0;
+  bool has_last_script_published = false;
   bool has_input_ended = false;
   bool is_disconnected = false;
 
@@ -584,6 +605,8 @@ class InFlightRequests {
   std::map<GroupId, WriteTicket> last_write_tickets_;
   ValueSizeEstimate value_size_estimate_;
   std::uint64_t last_retry_at_ms_ = 0;
+  std::optional<std::uint64_t> client_wait_deadline_ms_;  // set while the client has no room
+  bool is_resume_scheduled_ = false;
   bool is_retry_scheduled_ = false;
   // Lets callbacks detect that this object was destroyed. They hold a weak_ptr to the token.
   std::shared_ptr<InFlightRequests*> lifetime_token_;
@@ -697,6 +720,7 @@ inline void InFlightRequests::finish(Request& request) {
   replies.complete(request);
   host.schedule_connection(session.id);
   if (order.has_waiting_requests()) start_waiting_requests();
+  resume_deferred_read();
 }
 
 template <class WriteReply>
@@ -797,10 +821,7 @@ inline bool InFlightRequests::try_queue_for_retry(Request& request, RetryWaitRea
 
 inline void InFlightRequests::schedule_retry(std::optional<GroupId> group) {
   if (std::exchange(is_retry_scheduled_, true)) return;
-  if (!lifetime_token_) lifetime_token_ = std::make_shared<InFlightRequests*>(this);
-  auto retry = [weak_requests = std::weak_ptr(lifetime_token_)] {
-    if (const auto requests = weak_requests.lock()) (*requests)->retry_oldest_request();
-  };
+  auto retry = while_alive([](InFlightRequests& requests) { requests.retry_oldest_request(); });
   if (!group) return host.store().post(std::move(retry));
   host.store().run_on_shard_change_or_tick(std::max(*group, kFirstDataGroup), std::move(retry));
 }
@@ -852,6 +873,25 @@ inline bool InFlightRequests::defer_retry_if_electing(Request& request) {
     return false;
   });
   schedule_retry(request.route.group);
+  return true;
+}
+
+// A view keeps old rows in memory, and no limit counts them. So if the client has stopped reading,
+// the replies are built after all, and the limits on its output apply.
+inline bool InFlightRequests::must_wait_for_client(GroupId group) {
+  constexpr std::uint64_t kMaxClientWaitMs = 10'000;
+  if (has_room_for_reply(replies.unsent_reply_bytes())) {
+    client_wait_deadline_ms_.reset();
+    return false;
+  }
+  const std::uint64_t now_ms = host.control().now_ms();
+  if (!client_wait_deadline_ms_) client_wait_deadline_ms_ = now_ms + kMaxClientWaitMs;
+  if (now_ms >= *client_wait_deadline_ms_) return false;
+  if (std::exchange(is_resume_scheduled_, true)) return true;
+  host.store().run_on_shard_change_or_tick(group, while_alive([](InFlightRequests& requests) {
+                                             requests.is_resume_scheduled_ = false;
+                                             requests.resume_deferred_read();
+                                           }));
   return true;
 }
 

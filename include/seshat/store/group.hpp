@@ -17,7 +17,9 @@
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 #include <memory>
+#include <mutex>
 #include <optional>
 #include <string>
 #include <utility>
@@ -86,6 +88,10 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries,
       ThreadPool& reader_pool);
 
+  // See Storage::open_view().
+  [[nodiscard]] std::shared_ptr<const OrderedMap> open_view(
+      const std::function<void()>& while_unchanged);
+
   // Frees the disk space of deleted log entries. Blocks on the disk. Any thread may call it.
   void reclaim_log_space() {
     log.reclaim_disk_space(database_.options().memtable_size_bytes / 4 / database_.shard_count());
@@ -123,6 +129,7 @@ class StoreGroup {
   StoreLog log;
   // The state machine's rows: the data that the group's applied entries have written.
   CurrentGenerationView applied_data;
+  std::mutex visibility_mutex;  // see Storage::visibility_mutex()
   // Only the thread that applies entries uses these members.
   StateMachine* machine = nullptr;
   RowTable batch_changes;  // changes of the batch being applied; empty between batches
@@ -187,6 +194,7 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, ThreadPool& reader_pool) const;
   // Makes the changes in `batch` visible to readers, and records `last_index` as the applied index.
   void publish_applied_batch(StoreBatch& batch, Index last_index) {
+    const std::lock_guard lock(visibility_mutex);
     batch.commit(last_index);
     // Set `applied_index` before on_batch_visible(). A scan first waits until RocksDB has all
     // changes up to `applied_index`. If the scan saw the old index, it could miss this batch's
@@ -320,6 +328,28 @@ inline std::shared_ptr<StoreGroup::RowPrefetchState> StoreGroup::prefetch_rows(
     });
   }
   return prefetch;
+}
+
+// ---- Reading ------------------------------------------------------------------------------------
+
+// RocksDB's snapshot is taken without the lock, because RocksDB may make this thread wait.
+inline std::shared_ptr<const OrderedMap> StoreGroup::open_view(
+    const std::function<void()>& while_unchanged) {
+  struct View {
+    explicit View(std::shared_ptr<const DataGeneration> current) : generation(std::move(current)) {}
+    std::shared_ptr<const DataGeneration> generation;
+    SnapshotMap rows{generation->write_behind_buffer(),
+                     generation->blocking_disk_view().rocksdb_map(), &generation->row_cache()};
+  };
+  while (true) {
+    const auto view = std::make_shared<const View>(applied_data.current_generation());
+    const std::lock_guard lock(visibility_mutex);
+    if (view->generation != applied_data.current_generation() ||
+        view->rows.batch_count() != view->generation->write_behind_buffer().applied_batch_count())
+      continue;
+    while_unchanged();
+    return {view, &view->rows};
+  }
 }
 
 // The set of open Raft groups. One thread may add a group while other threads use the set.

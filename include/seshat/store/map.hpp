@@ -19,11 +19,9 @@
 #include <limits>
 #include <memory>
 #include <optional>
-#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include "seshat/base/budget.hpp"
 #include "seshat/store/batch_scans.hpp"
@@ -191,11 +189,6 @@ class CachedColumnFamilyMap final : public OrderedMap {
       row_cache_.put_unless_stale(key, value, cache_version_before_read);
     return lookup;
   }
-  [[nodiscard]] Lookup get_many(std::span<const std::string> keys,
-                                const LookupVisitor& visit) const override {
-    return rocksdb_map_.is_nonblocking() ? get_many_in_memory(keys, visit)
-                                         : get_many_from_disk(keys, visit);
-  }
   [[nodiscard]] const ColumnFamilyMap& rocksdb_map() const { return rocksdb_map_; }
   // Visits the rows in [from, to) in RocksDB. The scan does not see the write-behind buffer, so the
   // store flushes that buffer first (DiskReadKind::kScan).
@@ -210,90 +203,21 @@ class CachedColumnFamilyMap final : public OrderedMap {
   }
 
  private:
-  // At either of these limits, get_many_in_memory() gives up and returns kNotInMemory. The caller
-  // then repeats the read on a thread that may block.
-  static constexpr std::size_t kMaxInMemoryReadBytes = 1 << 20;
-  static constexpr int kMaxReadAttempts = 3;
-
-  [[nodiscard]] Lookup get_many_in_memory(std::span<const std::string> keys,
-                                          const LookupVisitor& visit) const;
-  [[nodiscard]] Lookup get_many_from_disk(std::span<const std::string> keys,
-                                          const LookupVisitor& visit) const;
-
   const WriteBehindBuffer& write_behind_buffer_;
   RowCache& row_cache_;
   ColumnFamilyMap rocksdb_map_;
 };
 
-// Reads the keys one by one. Starts over if changes were applied during the read, so that all
-// values come from the same state.
-inline Lookup CachedColumnFamilyMap::get_many_in_memory(std::span<const std::string> keys,
-                                                        const LookupVisitor& visit) const {
-  std::vector<std::pair<Lookup, std::string>> lookup_results(keys.size());
-  for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
-    const std::uint64_t applied_batch_count_before = write_behind_buffer_.applied_batch_count();
-    std::size_t total_value_bytes = 0;
-    for (std::size_t i = 0; i < keys.size(); ++i) {
-      auto& [lookup, value] = lookup_results[i];
-      lookup = get(keys[i], value);
-      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      if (lookup == Lookup::kAbsent) value.clear();
-      total_value_bytes += value.size();
-      if (total_value_bytes > kMaxInMemoryReadBytes) return Lookup::kNotInMemory;
-    }
-    if (write_behind_buffer_.applied_batch_count() != applied_batch_count_before) continue;
-    for (const auto& [lookup, value] : lookup_results) {
-      if (!visit(lookup, value)) break;
-    }
-    return Lookup::kFound;
-  }
-  return Lookup::kNotInMemory;
-}
-
-// Reads `keys` at one point in time: from the write-behind buffer, or else from a RocksDB snapshot
-// of the same moment. A key that occurs several times is copied from the buffer only once.
-inline Lookup CachedColumnFamilyMap::get_many_from_disk(std::span<const std::string> keys,
-                                                        const LookupVisitor& visit) const {
-  std::vector<std::string_view> unique_keys(keys.begin(), keys.end());
-  std::sort(unique_keys.begin(), unique_keys.end());
-  unique_keys.erase(std::unique(unique_keys.begin(), unique_keys.end()), unique_keys.end());
-  std::vector<WriteBehindBuffer::LookupResult> buffer_results;
-  std::uint64_t cache_version_before_read = 0;
-  std::shared_ptr<const rocksdb::Snapshot> snapshot;
-  std::uint64_t flush_count_before = 0;
-  do {
-    flush_count_before = write_behind_buffer_.flushed_batch_count();
-    cache_version_before_read = row_cache_.write_version();
-    snapshot = rocksdb_map_.take_rocksdb_snapshot();
-  } while (!write_behind_buffer_.try_get_many(unique_keys, flush_count_before, buffer_results));
-  const auto find_buffer_result =
-      [&](std::string_view key) -> const WriteBehindBuffer::LookupResult& {
-    const auto key_it = std::lower_bound(unique_keys.begin(), unique_keys.end(), key);
-    return buffer_results[static_cast<std::size_t>(key_it - unique_keys.begin())];
-  };
-
-  // MultiGet() of RocksDB 7.8 does not limit the size of blobs, and may return the pointer to one
-  // as its value.
-  const ColumnFamilyMap stored_rows = rocksdb_map_.view_at_snapshot(*snapshot);
-  std::string stored_value;
-  for (const std::string& key : keys) {
-    const WriteBehindBuffer::LookupResult& buffered = find_buffer_result(key);
-    const Lookup lookup = buffered.lookup ? *buffered.lookup : stored_rows.get(key, stored_value);
-    const std::string_view value = buffered.lookup ? buffered.value : stored_value;
-    if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-    if (!buffered.lookup && lookup == Lookup::kFound)
-      row_cache_.put_unless_stale(key, value, cache_version_before_read);
-    if (!visit(lookup, lookup == Lookup::kFound ? value : std::string_view())) break;
-  }
-  return Lookup::kFound;
-}
-
 // A column family and its write-behind buffer, as they were at one moment. The map keeps the
 // buffer's rows in memory, so it is meant for one command. Only one thread may use it at a time.
 class SnapshotMap final : public OrderedMap {
  public:
-  // Both arguments must outlive the map.
-  SnapshotMap(WriteBehindBuffer& buffer, const ColumnFamilyMap& rocksdb_map) : buffer_(buffer) {
+  // The arguments must outlive the map. `row_cache` may be null.
+  SnapshotMap(WriteBehindBuffer& buffer, const ColumnFamilyMap& rocksdb_map,
+              RowCache* row_cache = nullptr)
+      : buffer_(buffer),
+        row_cache_(row_cache),
+        cache_version_(row_cache != nullptr ? row_cache->write_version() : 0) {
     // RocksDB's snapshot may contain a part of a running flush. The buffer still has all of it.
     while (buffered_rows_ == nullptr) {
       const std::uint64_t flush_count_before = buffer.flushed_batch_count();
@@ -304,8 +228,13 @@ class SnapshotMap final : public OrderedMap {
   }
 
   [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    const std::optional<Lookup> lookup = buffered_rows_->get(key, value);
-    return lookup ? *lookup : stored_rows_.get(key, value);
+    if (const std::optional<Lookup> lookup = buffered_rows_->get(key, value)) return *lookup;
+    if (is_cache_usable() && row_cache_->get(key, value) && is_cache_usable())
+      return Lookup::kFound;
+    const Lookup lookup = stored_rows_.get(key, value);
+    if (lookup == Lookup::kFound && is_cache_usable())
+      row_cache_->put_unless_stale(key, value, cache_version_);
+    return lookup;
   }
   [[nodiscard]] Lookup scan_with_skips(std::string_view from, std::string_view to,
                                        const ScanVisitor& visit) const override {
@@ -333,11 +262,18 @@ class SnapshotMap final : public OrderedMap {
     cache.search(storage_number, newest, newest.batch_count());
     return slots & cache.slots(storage_number, batch_count());
   }
-
- private:
+  // Returns the buffer's applied_batch_count() at that moment.
   [[nodiscard]] std::uint64_t batch_count() const { return buffered_rows_->applied_batch_count(); }
 
+ private:
+  // After the next flush, the cache may have newer rows than this map.
+  [[nodiscard]] bool is_cache_usable() const {
+    return row_cache_ != nullptr && row_cache_->write_version() == cache_version_;
+  }
+
   WriteBehindBuffer& buffer_;
+  RowCache* const row_cache_;
+  const std::uint64_t cache_version_;
   std::shared_ptr<const rocksdb::Snapshot> rocksdb_snapshot_;
   std::unique_ptr<WriteBehindBuffer::Snapshot> buffered_rows_;
   ColumnFamilyMap stored_rows_;

@@ -11,7 +11,10 @@
 // added:
 //
 //   reader:  write_version() ──> read from RocksDB ──> put_unless_stale(version)
-//   writer:  on_rows_written() increments the version, and then updates the cached rows
+//   writer:  begin_write() ──> write to RocksDB ──> on_rows_written()
+//
+// Both calls of the writer first increment the version. So while the version stays the same, the
+// cache has no row that is newer than a snapshot of that time (SnapshotMap).
 //
 // Threads: any.
 // Memory:  about limit_bytes. Rows larger than an eighth of a partition's share are not cached.
@@ -206,6 +209,7 @@ class RowCache {
     if (is_still_cacheable && write_version_ == version_before_read)
       put(partition, hash, key, value, evicted_rows);
   }
+  void begin_write() { ++write_version_; }
   // Updates the cache after `rows` were written to RocksDB. The rows must stay in the write-behind
   // buffer until this call returns. If a concurrent reader tries to cache an old value, either
   // put_unless_stale() rejects the value or this call replaces it.

@@ -5,7 +5,7 @@
 //                      └── the simulator's disk (tests/sim/storage.hpp)
 //
 // Threads: the owner (the event loop) makes every call. Any thread may call stats(),
-//          disk_low() and nonblocking_view(). Results are reported to StoreEvents.
+//          disk_low(), nonblocking_view() and open_view(). Results are reported to StoreEvents.
 // Needs:   no RocksDB headers.
 #ifndef SESHAT_STORE_STORAGE_HPP
 #define SESHAT_STORE_STORAGE_HPP
@@ -13,6 +13,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <mutex>
 #include <string>
 #include <vector>
 
@@ -101,6 +102,14 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // ---- reading applied data
   // Returns the group's applied data. Lookups return kNotInMemory instead of waiting for the disk.
   [[nodiscard]] virtual const OrderedMap& nonblocking_view(GroupId group) const = 0;
+  // Returns the mutex under which applied entries become visible, together with all that
+  // StateMachine::on_batch_visible() publishes. Its holder reads one state from nonblocking_view().
+  [[nodiscard]] virtual std::mutex& visibility_mutex(GroupId group) = 0;
+  // Returns the group's applied data as they are now, without a write to the disk. Calls
+  // `while_unchanged` while that is still the visible state. Lookups may wait for the disk. The view
+  // keeps overwritten rows in memory, so it is meant for one command. It must not outlive the storage.
+  [[nodiscard]] virtual std::shared_ptr<const OrderedMap> open_view(
+      GroupId group, const std::function<void()>& while_unchanged) = 0;
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;

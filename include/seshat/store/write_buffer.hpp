@@ -11,8 +11,8 @@
 // - Frequently used rows are found with one hash lookup.
 // - A sorted batch is several times faster to insert.
 //
-// A Snapshot shows the buffer as it was at one moment, in key order. It copies only the rows that
-// are overwritten while it exists. Keys are sorted only when a scan needs them.
+// A Snapshot shows the buffer as it was at one moment, in key order. A row that is overwritten while
+// snapshots exist is copied once for all of them. Keys are sorted only when a scan needs them.
 //
 // Threads: as stated for each function. Nothing waits for the disk.
 #ifndef SESHAT_STORE_WRITE_BUFFER_HPP
@@ -23,11 +23,12 @@
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
+#include <list>
+#include <map>
 #include <memory>
 #include <mutex>
 #include <optional>
 #include <set>
-#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -51,26 +52,10 @@ class WriteBehindBuffer {
     const std::lock_guard lock(mutex_);
     return get_locked(key, value);
   }
-  // The result of try_get_many() for one key. `lookup` is nullopt if the key is not in the buffer.
-  struct LookupResult {
-    std::optional<Lookup> lookup;
-    std::string value;
-  };
-  // Looks up all `keys` atomically. `expected_flush_count` is the flushed_batch_count() from before
-  // the caller took its RocksDB snapshot. Returns false if a flush has completed since then,
-  // because the flushed rows may be in neither the buffer nor the snapshot.
-  [[nodiscard]] bool try_get_many(std::span<const std::string_view> keys,
-                                  std::uint64_t expected_flush_count,
-                                  std::vector<LookupResult>& results) const {
-    results.resize(keys.size());
-    const std::lock_guard lock(mutex_);
-    if (flushed_batch_count_ != expected_flush_count) return false;
-    for (std::size_t i = 0; i < keys.size(); ++i)
-      results[i].lookup = get_locked(keys[i], results[i].value);
-    return true;
-  }
-  // Returns the buffer's current contents, or null in the case in which try_get_many() returns
-  // false. The result must not outlive the buffer. Any thread may call it.
+  // Returns the buffer's current contents. `expected_flush_count` is the flushed_batch_count() from
+  // before the caller took its RocksDB snapshot. Returns null if a flush has completed since then,
+  // because the flushed rows may be in neither snapshot. The result must not outlive the buffer.
+  // Any thread may call it.
   [[nodiscard]] std::unique_ptr<Snapshot> try_take_snapshot(std::uint64_t expected_flush_count);
   // Returns whether an open Snapshot may lack the changes of the log entry `index`.
   [[nodiscard]] bool has_snapshot_before(Index index) const;
@@ -103,7 +88,7 @@ class WriteBehindBuffer {
                     (was_inserted ? RowTable::kRowOverheadBytes : 0);
       // put_by_swapping() has swapped the rows, so `row` now holds the replaced contents.
       if (!was_inserted) size_bytes -= RowTable::rounded_allocation_size(row.size_bytes());
-      if (!was_inserted && !snapshots_.empty()) keep_for_snapshots(row);
+      if (!was_inserted && !snapshots_.empty()) size_bytes += keep_for_snapshots(row);
     }
     active_rows_bytes_ = size_bytes;
     changes.clear();
@@ -149,15 +134,20 @@ class WriteBehindBuffer {
   }
 
  private:
+  // For each key, its overwritten values by the number of the batch that has overwritten them.
+  // nullopt stands for a tombstone.
+  using OldValues =
+      std::map<std::string, std::map<std::uint64_t, std::optional<std::string>>, std::less<>>;
   struct Table {
     RowTable rows;
+    OldValues old_values;                            // empty while no snapshot exists
     std::mutex sorted_keys_mutex;                    // is taken before the buffer's mutex
     std::set<std::string, std::less<>> sorted_keys;  // of the first rows; snapshots add the rest
   };
 
-  // Copies a row that was just overwritten into the snapshots that show it. The caller holds
-  // mutex_.
-  void keep_for_snapshots(const RowTable::Row& old_row);
+  // Copies a row that was just overwritten, if a snapshot may show it. Returns the size of the copy.
+  // The caller holds mutex_.
+  [[nodiscard]] std::size_t keep_for_snapshots(const RowTable::Row& old_row);
 
   // Looks up `key` in the newest changes, then in those being written. The caller holds mutex_.
   [[nodiscard]] std::optional<Lookup> get_locked(std::string_view key, std::string& value) const {
@@ -169,8 +159,8 @@ class WriteBehindBuffer {
   }
 
   OccupiedSlotCache occupied_slot_cache_;
-  mutable std::mutex mutex_;  // guards the members below
-  std::vector<Snapshot*> snapshots_;
+  mutable std::mutex mutex_;              // guards the members below
+  std::list<const Snapshot*> snapshots_;  // oldest first
   std::shared_ptr<Table> active_ = std::make_shared<Table>();
   Index last_applied_index_;
   std::shared_ptr<Table> frozen_ = std::make_shared<Table>();
@@ -190,8 +180,13 @@ class WriteBehindBuffer::Snapshot {
   Snapshot(const Snapshot&) = delete;
   Snapshot& operator=(const Snapshot&) = delete;
   ~Snapshot() {
+    std::array<OldValues, 2>
+        unused;  // declared before the lock, so that it is freed after unlocking
     const std::lock_guard lock(buffer_.mutex_);
-    std::erase(buffer_.snapshots_, this);
+    buffer_.snapshots_.erase(position_);
+    if (!buffer_.snapshots_.empty()) return;
+    unused[0].swap(buffer_.active_->old_values);
+    unused[1].swap(buffer_.frozen_->old_values);
   }
 
   // Returns the buffer's applied_batch_count() at that moment.
@@ -200,13 +195,17 @@ class WriteBehindBuffer::Snapshot {
   // Looks up `key`. Returns nullopt if the buffer had no change for it.
   [[nodiscard]] std::optional<Lookup> get(std::string_view key, std::string& value) const {
     const std::lock_guard lock(buffer_.mutex_);
-    const RowTable::Row* row = overwritten_rows_.find(key);
     for (const Layer& layer : layers_) {
-      if (row == nullptr) row = layer.find(key);
+      const RowTable::Row* row = layer.find(key);
+      if (row == nullptr) continue;
+      if (const auto* old_value = layer.find_overwritten_after(applied_batch_count_, key)) {
+        value.assign(*old_value ? std::string_view(**old_value) : std::string_view());
+        return *old_value ? Lookup::kFound : Lookup::kAbsent;
+      }
+      value.assign(row->value());
+      return row->is_tombstone() ? Lookup::kAbsent : Lookup::kFound;
     }
-    if (row == nullptr) return std::nullopt;
-    value.assign(row->value());
-    return row->is_tombstone() ? Lookup::kAbsent : Lookup::kFound;
+    return std::nullopt;
   }
 
   // Returns the first change in [key, end_key). The result points into `key` and `value`.
@@ -233,12 +232,19 @@ class WriteBehindBuffer::Snapshot {
       const RowTable::Row* row = table->rows.find(key);
       return row != nullptr && row < table->rows.begin() + row_count ? row : nullptr;
     }
+    // Returns the value that `key` had after batch `batch_number`, or null if it still has it.
+    [[nodiscard]] const std::optional<std::string>* find_overwritten_after(
+        std::uint64_t batch_number, std::string_view key) const {
+      const auto values = table->old_values.find(key);
+      if (values == table->old_values.end()) return nullptr;
+      const auto found = values->second.upper_bound(batch_number);
+      return found == values->second.end() ? nullptr : &found->second;
+    }
   };
 
   // The caller holds the buffer's mutex.
-  explicit Snapshot(WriteBehindBuffer& buffer) : buffer_(buffer) {
-    buffer.snapshots_.push_back(this);
-  }
+  explicit Snapshot(WriteBehindBuffer& buffer)
+      : buffer_(buffer), position_(buffer.snapshots_.insert(buffer.snapshots_.end(), this)) {}
 
   // Returns the first key at or after `from` in the layer's table, or `end_key` if there is none.
   [[nodiscard]] std::string first_key(const Layer& layer, std::string_view from,
@@ -259,7 +265,7 @@ class WriteBehindBuffer::Snapshot {
   const std::array<Layer, 2> layers_{{{buffer_.active_}, {buffer_.frozen_}}};  // newest first
   const Index applied_index_ = buffer_.last_applied_index_;
   const std::uint64_t applied_batch_count_ = buffer_.applied_batch_count_;
-  RowTable overwritten_rows_;  // guarded by the buffer's mutex
+  const std::list<const Snapshot*>::iterator position_;  // in the buffer's snapshots_
 };
 
 inline std::unique_ptr<WriteBehindBuffer::Snapshot> WriteBehindBuffer::try_take_snapshot(
@@ -271,19 +277,20 @@ inline std::unique_ptr<WriteBehindBuffer::Snapshot> WriteBehindBuffer::try_take_
 
 inline bool WriteBehindBuffer::has_snapshot_before(Index index) const {
   const std::lock_guard lock(mutex_);
-  return std::ranges::any_of(
-      snapshots_, [&](const Snapshot* snapshot) { return snapshot->applied_index_ < index; });
+  return !snapshots_.empty() && snapshots_.front()->applied_index_ < index;
 }
 
-inline void WriteBehindBuffer::keep_for_snapshots(const RowTable::Row& old_row) {
-  for (Snapshot* snapshot : snapshots_) {
-    const Snapshot::Layer& layer = snapshot->layers_[0];
-    if (layer.table != active_ || layer.find(old_row.key()) == nullptr ||
-        snapshot->overwritten_rows_.find(old_row.key()) != nullptr)
-      continue;
-    RowTable::Row& copy = snapshot->overwritten_rows_.put(old_row.key(), old_row.value());
-    if (old_row.is_tombstone()) copy.mark_deleted();
-  }
+inline std::size_t WriteBehindBuffer::keep_for_snapshots(const RowTable::Row& old_row) {
+  const Snapshot& newest = *snapshots_.back();
+  const Snapshot::Layer& layer = newest.layers_[0];
+  // If the newest snapshot does not show this version of the row, no older one does.
+  if (layer.table != active_ || layer.find(old_row.key()) == nullptr ||
+      layer.find_overwritten_after(newest.applied_batch_count_, old_row.key()) != nullptr)
+    return 0;
+  std::optional<std::string>& copy =
+      active_->old_values[std::string(old_row.key())][applied_batch_count_];
+  if (!old_row.is_tombstone()) copy = old_row.value();
+  return old_row.size_bytes() + RowTable::kRowOverheadBytes;
 }
 
 }  // namespace seshat

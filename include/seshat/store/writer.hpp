@@ -350,6 +350,7 @@ inline rocksdb::Status WriteBehindFlusher::write_frozen_changes(
   }
   rocksdb::WriteOptions options;
   options.memtable_insert_hint_per_batch = true;
+  generation.row_cache().begin_write();
   status = database.write(options, batch);
   if (!status.ok()) return status;
   // Update the cache before the rows leave the buffer. Otherwise a reader could find their old

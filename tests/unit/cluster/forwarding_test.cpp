@@ -474,6 +474,57 @@ TEST_CASE("an answer too large for the channel is said to be", "[forwarding]") {
   CHECK(three.group.at(three.leader).applied == std::vector<std::string>{"x"});
 }
 
+TEST_CASE("a reply that the link does not take is sent when it does", "[forwarding]") {
+  Three three;
+  three.unreachable = {NodeId{three.follower}};
+  Recorder write, read;
+  three.here().forward_write(kFirstDataGroup, "x", write);
+  three.here().request_read_index(kFirstDataGroup, 0, read);
+  three.run_for(100);
+  CHECK((write.heard.empty() && read.heard.empty()));
+  three.unreachable.clear();
+  three.run_for(kTickMs);
+  CHECK_THAT(write.only(), StartsWith("done "));
+  CHECK(read.only() == "readable");
+}
+
+TEST_CASE("followers of a quiet group learn of a commit at once, but not under load",
+          "[forwarding]") {
+  Three three;
+  three.run_for(kTickMs);
+  Recorder first, second;
+  three.group.replica(three.leader).propose("first", first);
+  three.settle();
+  CHECK(three.group.at(three.follower).applied.size() == 1);
+  three.group.replica(three.leader).propose("second", second);  // in the same millisecond
+  three.settle();
+  CHECK(three.group.at(three.follower).applied.size() == 1);
+  three.run_for(kTickMs);
+  CHECK(three.group.at(three.follower).applied.size() == 2);
+}
+
+TEST_CASE("a follower pauses just before its own write, and gives up on one that was lost",
+          "[forwarding]") {
+  Three three;
+  Replica& replica = three.group.replica(three.follower);
+  std::vector<std::string> heard;
+  Recorder waiter;
+  for (int number = 0; number < 3; ++number) {
+    const WriteOrigin origin = three.here().next_write_origin(kFirstDataGroup);
+    const std::string operation = codec::encode(Operation{.time_ms = 7, .arguments = {}, .origin = origin});
+    three.here().forward_write(kFirstDataGroup, operation, waiter, OperationType::kSet, true);
+    if (number == 1) three.wire.pop_back();
+    replica.pause_before({}, origin.request_id, kTimeoutMs, [&](auto time_ms, auto refusal) {
+      const std::size_t applied_count = three.group.at(three.follower).applied.size();
+      heard.push_back(refusal ? "missed" : std::to_string(time_ms + applied_count));
+    });
+  }
+  three.settle();
+  CHECK(heard == std::vector<std::string>{"7", "8"});
+  three.run_for(kTimeoutMs);
+  CHECK(heard.back() == "missed");
+}
+
 TEST_CASE("an answer is taken from the node that was asked, and makes sense, or it is none",
           "[forwarding]") {
   Three three;

@@ -23,22 +23,6 @@ namespace {
 using resp::Protocol;
 using Replica = tests::CommandReplica;
 
-// Calls a function before one of the lookups.
-class InterruptedMap final : public OrderedMap {
- public:
-  InterruptedMap(const OrderedMap& map, int lookups, std::function<void()> interrupt)
-      : map_(map), lookups_(lookups), interrupt_(std::move(interrupt)) {}
-  [[nodiscard]] Lookup get(std::string_view key, std::string& value) const override {
-    if (lookups_-- == 0) interrupt_();
-    return map_.get(key, value);
-  }
-
- private:
-  const OrderedMap& map_;
-  mutable int lookups_;
-  std::function<void()> interrupt_;
-};
-
 // Adds elements until the collection is a tree.
 void fill(Replica& r, std::string_view command, std::string_view key, int count,
           bool has_scores = false) {
@@ -312,61 +296,6 @@ TEST_CASE("a zero byte ends a number that is sorted by, as in Redis", "[collecti
   Replica r;
   r.run({"RPUSH", "l", "1", std::string_view("\0x", 2), "-1"});
   CHECK(r.run("SORT l LIMIT 2 1") == "*1 $1 1");
-}
-
-TEST_CASE("a reply comes from one state, even if entries are applied during the read",
-          "[collections][commands]") {
-  for (int lookups = 1; lookups < 12; ++lookups) {
-    INFO("after " + std::to_string(lookups) + " lookups");
-    Replica r;
-    fill(r, "ZADD", "z", 500, true);
-    const InterruptedMap map(r.map, lookups, [&] {
-      r.run("ZREMRANGEBYRANK z 0 299");
-      r.run("ZADD z 1000 last");
-    });
-    const std::string reply = r.read_from(map, "ZRANGE z 0 -1");
-    const bool is_before = reply.starts_with("*500 ") && reply.ends_with("member499");
-    const bool is_after = reply.starts_with("*201 ") && reply.ends_with("last");
-    CHECK((is_before || is_after));
-    CHECK(r.lookup == Lookup::kFound);
-  }
-}
-
-TEST_CASE("SORT_RO sees all or none of the keys that one write creates",
-          "[collections][commands]") {
-  const int lookups = GENERATE(range(1, 12));
-  Replica r;
-  r.run("RPUSH l 1 2");
-  const InterruptedMap map(r.map, lookups, [&r] { r.run("MSET w1 a w2 b"); });
-  const std::string reply = r.read_from(map, "SORT_RO l GET w*");
-  INFO(reply);
-  CHECK((reply == "*2 $-1 $-1" || reply == "*2 $1 a $1 b"));
-}
-
-TEST_CASE("a collection that is deleted during a read is read again", "[collections][commands]") {
-  for (const char* line : {"MEMORY USAGE s", "OBJECT ENCODING s"}) {
-    INFO(line);
-    Replica r;
-    fill(r, "SADD", "s", 450);
-    const InterruptedMap changing(r.map, 1, [&r] {
-      r.run("DEL s");
-      std::erase_if(r.map.bytes, [](const auto& row) {  // as the sweep does
-        return row.first[0] == collections::kPageRowPrefix;
-      });
-    });
-    CHECK(r.read_from(changing, line).empty());
-    CHECK(r.lookup == Lookup::kNotInMemory);
-  }
-}
-
-TEST_CASE("DUMP replies even if the key is deleted during the read", "[collections][commands]") {
-  for (const char* write : {"SET k 1", "RPUSH k 1", "XADD k 1-1 f v"}) {
-    INFO(write);
-    Replica r;
-    r.run(write);
-    const InterruptedMap changing(r.map, 1, [&r] { r.run("DEL k"); });
-    CHECK(r.read_from(changing, "DUMP k") == "$-1");
-  }
 }
 
 TEST_CASE("deleting a large collection leaves one row to sweep", "[collections][commands]") {

@@ -464,33 +464,11 @@ TEST_CASE("the numbers of a snapshot count when its rows can be read", "[databas
   KeyValueStateMachine follower;
   REQUIRE(follower.load_state(leader.rows));
   follower.on_batch_visible();
-  const std::uint64_t before = follower.database_storage_numbers().seqlock_version();
   leader.run(1, "flushdb");
   REQUIRE(follower.load_state(leader.rows));
   CHECK(follower.database_storage_numbers().storage_number(1) == 1);
-  CHECK_FALSE(follower.database_storage_numbers().is_unchanged_since(before));
   follower.on_batch_visible();
   CHECK(follower.database_storage_numbers().storage_number(1) == kStandardDatabaseCount);
-  CHECK(follower.database_storage_numbers().is_unchanged_since(
-      follower.database_storage_numbers().seqlock_version()));
-}
-
-TEST_CASE("a reader notices a change of the numbers while it reads", "[databases]") {
-  DatabaseStorageNumbers numbers;
-  DatabaseStates databases;
-  const std::uint64_t before = numbers.seqlock_version();
-  CHECK(numbers.storage_number(3) == 3);
-  numbers.begin_renumbering(databases);  // nothing changes
-  numbers.finish_renumbering(databases);
-  CHECK(numbers.is_unchanged_since(before));
-  databases[3].storage_number = 16;
-  numbers.begin_renumbering(databases);
-  CHECK_FALSE(numbers.is_unchanged_since(before));
-  CHECK_FALSE(numbers.is_unchanged_since(numbers.seqlock_version()));  // not yet
-  numbers.finish_renumbering(databases);
-  CHECK(numbers.storage_number(3) == 16);
-  CHECK_FALSE(numbers.is_unchanged_since(before));
-  CHECK(numbers.is_unchanged_since(numbers.seqlock_version()));
 }
 
 TEST_CASE("an entry that needs too much memory changes nothing", "[commands][long]") {

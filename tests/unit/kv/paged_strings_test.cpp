@@ -132,26 +132,15 @@ TEST_CASE("pages become garbage when their string ends, and not before", "[strin
   CHECK(r.rows(kGarbageMarkerPrefix) == 1);
 }
 
-TEST_CASE("a read of pages gives no reply if it can't be trusted", "[strings]") {
+TEST_CASE("a read of pages gives no reply if the disk fails", "[strings]") {
   const char* const line =
       GENERATE("GET a", "MGET none a", "GETRANGE a 0 9000", "BITCOUNT a", "GETBIT a 0", "DUMP a");
   Replica r;
   r.run("SETRANGE a 20000 x");
   WatchedMap map(r.map);
-  SECTION("because the string has changed") {
-    const char* const change = GENERATE("APPEND a x", "DEL a");
-    map.before_page = [&] {
-      r.run(change);
-      return Lookup::kFound;
-    };
-    CHECK(r.read_from(map, line).empty());
-    CHECK(r.lookup == Lookup::kNotInMemory);
-  }
-  SECTION("because the disk fails") {
-    map.before_page = [] { return Lookup::kFailed; };
-    CHECK(r.read_from(map, line).empty());
-    CHECK(r.lookup == Lookup::kFailed);
-  }
+  map.before_page = [] { return Lookup::kFailed; };
+  CHECK(r.read_from(map, line).empty());
+  CHECK(r.lookup == Lookup::kFailed);
 }
 
 TEST_CASE("a large string has a row of its own, which ends with its key", "[strings]") {
@@ -177,21 +166,6 @@ TEST_CASE("only commands that need a large value read it", "[strings]") {
   CHECK(r.lookup == Lookup::kFailed);
   r.run(GENERATE("APPEND b x", "SETBIT b 1 1", "GETDEL b", "COPY b c"));
   CHECK(r.failed);
-}
-
-TEST_CASE("a read never combines a key with a later value", "[strings]") {
-  const char* const line = GENERATE("GET a", "MGET none a", "BITCOUNT a", "BITPOS a 0", "DUMP a");
-  const std::string change =
-      GENERATE(as<std::string>(), "SET a " + std::string(5000, 'y'), "DEL a");
-  Replica r;
-  r.run("SET a " + std::string(5000, 'x'));
-  WatchedMap map(r.map);
-  map.before_page = [&] {
-    r.run(change);
-    return Lookup::kFound;
-  };
-  CHECK(r.read_from(map, line).empty());
-  CHECK(r.lookup == Lookup::kNotInMemory);
 }
 
 TEST_CASE("a write fails if a page is damaged", "[strings]") {

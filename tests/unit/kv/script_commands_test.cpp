@@ -35,31 +35,14 @@ std::string problem_of(const Words& words) {
   return kv::check_write(*kv::find(args), args, {});
 }
 
-// Calls `change` after the first read of a key, as if another client wrote just then.
-class ChangingMap final : public OrderedMap {
- public:
-  ChangingMap(const OrderedMap& map, std::function<void()> change)
-      : map_(map), change_(std::move(change)) {}
-  Lookup get(std::string_view key, std::string& value) const override {
-    const Lookup lookup = map_.get(key, value);
-    if (key[0] == kValueRowPrefix && change_) std::exchange(change_, nullptr)();
-    return lookup;
-  }
-
- private:
-  const OrderedMap& map_;
-  mutable std::function<void()> change_;
-};
-
 // Runs a script or a transaction as a read.
-Lookup lookup_of(const Words& words, Replica& replica, const OrderedMap& map) {
+Lookup lookup_of(const Words& words, const OrderedMap& map) {
   const std::vector<std::string_view> args(words.begin(), words.end());
   std::string out;
   resp::Writer reply(out, resp::Protocol::kResp2);
   ReadScratch scratch;
   ReadCall call{map, args, 0, scratch, ExpiryCheckTimes{1'000'000, 1'000'000}};
   call.first_key_position = kNoKeyPosition;
-  call.database_storage_numbers = &replica.machine.database_storage_numbers();
   const Command* command = kv::find(args);
   return (command != nullptr ? *command : kReadOnlyTransactionCommand).read(call, reply);
 }
@@ -266,21 +249,7 @@ TEST_CASE("EVAL_RO needs no log entry, even for a script that is not stored", "[
   CHECK(r.answer({"eval_ro", "return (", "0"}).starts_with("-ERR Error compiling script"));
 }
 
-TEST_CASE("a script that reads sees one moment, or a log entry is made", "[scripts]") {
-  Replica r;
-  r.map.set("a", "1");
-  r.map.set("b", "1");
-  const Words words = {"eval", "return {redis.call('get', 'a'), redis.call('get', 'b')}", "0"};
-  (void)r.run(words);
-  const ChangingMap map(r.map, [&] {
-    r.map.set("a", "2");
-    r.map.set("b", "2");
-  });
-  CHECK(r.answer(words, map).empty());
-  CHECK(r.answer(words, map) == "*2\r\n$1\r\n2\r\n$1\r\n2\r\n");
-}
-
-TEST_CASE("a script or transaction that reads tells a concurrent write from damage", "[scripts]") {
+TEST_CASE("a script or transaction that reads fails on damage", "[scripts]") {
   const bool is_list = GENERATE(false, true);
   const Words read = is_list ? Words{"lindex", "a", "500"} : Words{"getrange", "a", "0", "1"};
   Words words = {"eval_ro", "return redis.call(unpack(ARGV))", "0"};
@@ -289,22 +258,41 @@ TEST_CASE("a script or transaction that reads tells a concurrent write from dama
   CAPTURE(words);
   Replica r;
   r.max_value_size_bytes = 5000;
-  const auto fill = [&] {
-    for (int i = 0; i < (is_list ? 1000 : 0); ++i)
-      (void)r.run({"rpush", "a", std::string(99, 'v')});
-    if (!is_list) (void)r.run({"set", "a", std::string(5000, 'v')});
-  };
-  fill();
-  REQUIRE(lookup_of(words, r, r.map) == Lookup::kFound);
-  const ChangingMap changing(r.map, [&] {
-    if (is_list) return (void)r.run({"ltrim", "a", "0", "0"});
-    fill();
-  });
-  CHECK(lookup_of(words, r, changing) == Lookup::kNotInMemory);
-  fill();
+  for (int i = 0; i < (is_list ? 1000 : 0); ++i) (void)r.run({"rpush", "a", std::string(99, 'v')});
+  if (!is_list) (void)r.run({"set", "a", std::string(5000, 'v')});
+  REQUIRE(lookup_of(words, r.map) == Lookup::kFound);
   std::erase_if(r.map.bytes,
                 [](const auto& row) { return row.first[0] == collections::kPageRowPrefix; });
-  CHECK(lookup_of(words, r, r.map) == Lookup::kFailed);
+  CHECK(lookup_of(words, r.map) == Lookup::kFailed);
+}
+
+TEST_CASE("a script is proven read-only only if it names each command that it calls", "[scripts]") {
+  const auto is_proven = [](std::string_view source) {
+    return script_commands::is_proven_read_only(
+        source, script_commands::commands_for_scripts(ClusterVersion::kNewest));
+  };
+  CHECK(is_proven("return redis.call('GET', KEYS[1])"));
+  CHECK(is_proven("redis.log(redis.LOG_DEBUG, 'x') return server.pcall ( \"time\" )"));
+  CHECK(is_proven("#!lua flags=no-writes\nreturn redis.call(ARGV[1])"));
+  for (const char* source :
+       {"redis.call('SET', 'a', 1)", "redis.call('PUBLISH', 'a', 1)", "redis.call(ARGV[1])",
+        "redis.call('GET' .. 'DEL', 'a')", "local call = redis.call", "local r = server",
+        "redis['call']('del', 'a')", "_G['red' .. 'is'].call('del', 'a')", "loadstring(ARGV[1])()",
+        "redis.call('get\",', 'a')", "redis.call('get', redis.call('incr', 'a'))", "redis.call('"})
+    CHECK_FALSE(is_proven(source));
+}
+
+TEST_CASE("a script that may write is no read once it has drawn, whatever it drew", "[scripts]") {
+  const std::string draw =
+      GENERATE("math.random()", "redis.call('time')", "redis.call('srandmember', 'set')");
+  const Words may_write{"eval", "if " + draw + " == 7 then redis.call('del', 'a') end return 1",
+                        "0"};
+  const Words only_reads{"eval", "return " + draw + " == 7 or 1", "0"};
+  Replica r;
+  (void)r.run(may_write);
+  (void)r.run(only_reads);
+  CHECK(lookup_of(may_write, r.map) == Lookup::kAbsent);
+  CHECK(lookup_of(only_reads, r.map) == Lookup::kFound);
 }
 
 TEST_CASE("COMMAND counts steps for the commands that it looks at", "[scripts]") {

@@ -34,6 +34,7 @@ class Host final : public ConnectionHost {
   [[nodiscard]] const kv::Limits& limits() const override { return kv_limits; }
   void schedule_connection(std::uint64_t) override { attention = true; }
   [[nodiscard]] bool is_under_client_memory_limit() const override { return memory_is_there; }
+  [[nodiscard]] bool is_client_memory_scarce() const override { return is_memory_scarce; }
   [[nodiscard]] std::size_t max_reply_bytes() const override { return longest_reply; }
 
   MemoryStore db;
@@ -41,6 +42,7 @@ class Host final : public ConnectionHost {
   kv::Limits kv_limits;
   bool attention = false;
   bool memory_is_there = true;
+  bool is_memory_scarce = false;
   std::size_t longest_reply = 256 << 20;
 };
 
@@ -258,14 +260,72 @@ TEST_CASE("a write does not overtake the reads before it", "[connection]") {
   CHECK(client.got() == "$3\r\nold\r\n+OK\r\n$3\r\nnew\r\n");
 }
 
-TEST_CASE("a write carries the reads since the write before it", "[connection]") {
+TEST_CASE("reads between two writes run just before the second is applied", "[connection]") {
   Client client;
   client.send("SET k 1\r\nGET k\r\nSTRLEN k\r\nSET k 22\r\nGET k\r\n");
   REQUIRE(client.db.proposed.size() == 2);
-  CHECK(client.db.proposed[1].carried_reads.size() == 2);
   client.db.apply_next();
   client.db.apply_next();
   CHECK(client.got() == "+OK\r\n$1\r\n1\r\n:1\r\n+OK\r\n$2\r\n22\r\n");
+}
+
+TEST_CASE("a deferred read that needs the disk sees the moment before its write", "[connection]") {
+  const bool does_disk_fail = GENERATE(false, true);
+  Client client;
+  client.db.memory.answer = Lookup::kNotInMemory;
+  if (does_disk_fail) client.db.disk.answer = Lookup::kFailed;
+  client.send("SET k 1\r\nGET k\r\nSET k 2\r\n");
+  client.db.apply_next();
+  client.db.apply_next();
+  CHECK(client.got() == "+OK\r\n");
+  client.db.finish_disk_reads();
+  CHECK(client.got() ==
+        (does_disk_fail ? "-ERR storage failure\r\n+OK\r\n" : "$1\r\n1\r\n+OK\r\n"));
+}
+
+TEST_CASE("a deferred read waits until its client has room, but not for ever", "[connection]") {
+  const std::string value(60'000, 'v');
+  Client client;
+  client.host.is_memory_scarce = true;
+  client.db.memory.set("k", value);
+  client.send("SET a 1\r\nGET k\r\nSET a 2\r\nGET k\r\nSET k new\r\n");
+  for (int i = 0; i < 3; ++i) client.db.apply_next();
+  client.db.tick();
+  CHECK(client.connection.peek_output().size() < 2 * value.size());
+  SECTION("the client reads") { (void)client.got(); }
+  SECTION("the client has stalled") {
+    client.host.fixed_server.clock_ms += 10'000;
+    client.db.tick();
+  }
+  client.db.finish_disk_reads();
+  CHECK_THAT(client.got(), EndsWith(value + "\r\n+OK\r\n"));
+}
+
+TEST_CASE("a deferred read fails if its node misses the pause", "[connection]") {
+  Client client;
+  client.send("SET k 1\r\nGET k\r\nSET k 2\r\n");
+  client.db.apply_next();
+  client.db.pauses.extract(Index{2}).mapped()(0, Refusal::kOutcomeUnknown);
+  client.db.apply_next();
+  CHECK(client.got() == "+OK\r\n-REFUSED " + std::to_string(slot_of("k")) + " 6\r\n+OK\r\n");
+}
+
+TEST_CASE("with shards, a write names the keys of its deferred reads, or waits", "[connection]") {
+  Client client(RoutingTable(initial_shard_map(2)));
+  const std::string pipeline = "SET {a}1 1\r\nGET {a}2\r\nSET {a}1 2\r\n";
+  SECTION("since version 2.0") {
+    client.send(pipeline);
+    REQUIRE(client.db.proposed.size() == 2);
+    CHECK(client.db.proposed[1].deferred_read_keys == encode_lock_ids({{lock_id_of(0, "{a}2")}}));
+  }
+  SECTION("at version 1.2") {
+    client.db.version = ClusterVersion::k1_2;
+    CHECK(client.send(pipeline).db.proposed.size() == 1);
+  }
+  SECTION("without a replica") {
+    client.db.generation = 0;
+    CHECK(client.send(pipeline).db.proposed.size() == 1);
+  }
 }
 
 TEST_CASE("a new script behind a write goes to the log at once", "[connection]") {
@@ -274,7 +334,7 @@ TEST_CASE("a new script behind a write goes to the log at once", "[connection]")
   CHECK(client.db.proposed.size() == 2);
 }
 
-TEST_CASE("if a write is refused, its carried reads run before its retry", "[connection]") {
+TEST_CASE("if a write is refused, its deferred reads run before its retry", "[connection]") {
   Client client;
   client.db.forwards_what_is_not_redirected = true;
   client.send("SET k 1\r\nGET k\r\nSET k 2\r\n");
@@ -283,7 +343,7 @@ TEST_CASE("if a write is refused, its carried reads run before its retry", "[con
   client.db.tick();
   CHECK(client.got() == "+OK\r\n$1\r\n1\r\n");
   REQUIRE(client.db.proposed.size() == 1);
-  CHECK(client.db.proposed[0].carried_reads.empty());
+  CHECK(client.db.proposed[0].deferred_read_keys.empty());
 }
 
 TEST_CASE("a command after a waiting write waits too, and runs once", "[connection]") {
@@ -396,18 +456,6 @@ TEST_CASE("after a read on the leader, the next read waits for the local replica
   client.db.memory.set("k", "new");
   client.db.read_next();
   CHECK(client.got() == "+new\r\n$3\r\nnew\r\n");
-}
-
-TEST_CASE("a read that is always interrupted by changes is served from a snapshot",
-          "[connection]") {
-  Client client;
-  client.db.memory.answer = Lookup::kNotInMemory;
-  client.db.disk.answer = Lookup::kNotInMemory;  // see answer_from_collections()
-  client.db.frozen.set("k", "v");
-  client.send("GET k\r\n");
-  client.db.finish_disk_reads();  // a brief read
-  client.db.finish_disk_reads();
-  CHECK(client.got() == "$1\r\nv\r\n");
 }
 
 TEST_CASE("a disk that can't be read says so", "[connection]") {

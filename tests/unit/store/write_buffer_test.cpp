@@ -2,12 +2,14 @@
 // crash makes of it.
 #include "seshat/store/write_buffer.hpp"
 
+#include <atomic>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <future>
 #include <optional>
 #include <string>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -179,6 +181,56 @@ TEST_CASE("what is applied is read at once, and reaches the disk with the index 
   REQUIRE(node.listener.wait_cuts(kData, 1));
   CHECK(after_kill(disk, "a") == "2 at 2 of 3");
   CHECK(value_of(node->nonblocking_view(kData), "a") == "2");
+}
+
+TEST_CASE("a view keeps its rows through later entries and flushes", "[store][buffer]") {
+  MemoryDisk disk;
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
+  std::vector<std::shared_ptr<const OrderedMap>> views;
+  for (std::uint64_t index = 1; index <= 12; ++index) {
+    node.append(kData, write(index, {set(index, "a", std::to_string(index))}));
+    node.apply(kData, {set(index, "a", std::to_string(index))});
+    if (index % 4 == 0) REQUIRE(write_out(node));
+    views.push_back(node->open_view(kData, [] {}));
+    for (std::size_t i = 0; i < views.size(); ++i)
+      CHECK(value_of(*views[i], "a") == std::to_string(i + 1));
+  }
+}
+
+TEST_CASE("many views share one copy of an overwritten row", "[store][buffer]") {
+  WriteBehindBuffer buffer;
+  RowTable before = changes({{"a", std::string(1 << 20, 'x')}});
+  RowTable after = changes({{"a", "new"}});
+  buffer.add_batch(before, Index{1});
+  std::vector<std::unique_ptr<WriteBehindBuffer::Snapshot>> snapshots(100);
+  for (auto& snapshot : snapshots) snapshot = buffer.try_take_snapshot(0);
+  buffer.add_batch(after, Index{2});
+  CHECK(buffer.active_rows_bytes() >> 20 == 1);
+  std::string value;
+  CHECK((snapshots[0]->get("a", value) == Lookup::kFound && value.size() == 1 << 20));
+}
+
+TEST_CASE("a reader sees one state while another thread applies entries", "[store][buffer]") {
+  const bool takes_views = GENERATE(false, true);
+  MemoryDisk disk;
+  Node node(disk, {.write_behind_interval_ms = kHourMs});
+  std::atomic<int> mixed_count = 0;
+  std::jthread reader([&](const std::stop_token& stop) {
+    while (!stop.stop_requested()) {
+      const auto view = takes_views ? node->open_view(kData, [] {}) : nullptr;
+      std::unique_lock lock(node->visibility_mutex(kData), std::defer_lock);
+      if (!takes_views) lock.lock();
+      const OrderedMap& rows = takes_views ? *view : node->nonblocking_view(kData);
+      const std::string first = value_of(rows, "a");
+      if (first != value_of(rows, "b")) ++mixed_count;
+      lock = {};
+      std::this_thread::yield();
+    }
+  });
+  for (std::uint64_t index = 1; index < 2000; index += 2)
+    node.apply(kData, {set(index, "a", std::to_string(index)),
+                       set(index + 1, "b", std::to_string(index))});
+  CHECK(mixed_count == 0);
 }
 
 TEST_CASE("a key that changes again and again is written once", "[store][buffer]") {

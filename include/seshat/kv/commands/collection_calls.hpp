@@ -12,8 +12,6 @@
 //           hash->put(field, value);
 //           hash.save();
 //
-// Guarantees: a command sees one consistent state of all keys that it reads. If one of these keys
-//             changes during the read, the read is repeated.
 // Threads:    reads run on any thread that may use ReadCall::rows; writes run on the apply thread.
 #ifndef SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
 #define SESHAT_KV_COMMANDS_COLLECTION_CALLS_HPP
@@ -27,7 +25,9 @@
 #include <set>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <type_traits>
+#include <utility>
 #include <vector>
 
 #include "seshat/base/budget.hpp"
@@ -96,11 +96,8 @@ class CollectionReader {
     StoredValue value;
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
-    const bool is_found = lookup == Lookup::kFound;
-    if (read_status_ == Lookup::kFound)
-      track_key_for_validation(
-          {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
-    return is_found ? std::optional(value.type) : std::nullopt;
+    if (read_status_ == Lookup::kFound) add_opened_key({std::string(key)});
+    return lookup == Lookup::kFound ? std::optional(value.type) : std::nullopt;
   }
   // Returns the string at `key`, or nullopt if the key holds no string or can't be read.
   [[nodiscard]] std::optional<std::string> read_string(std::string_view key) {
@@ -108,12 +105,10 @@ class CollectionReader {
     const Lookup lookup = read_status_ == Lookup::kFound ? call_.get(key, value) : read_status_;
     if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) read_status_ = lookup;
     if (read_status_ != Lookup::kFound) return std::nullopt;
-    const bool is_found = lookup == Lookup::kFound;
-    track_key_for_validation(
-        {std::string(key), is_found ? value.mod_index : Index{}, nullptr, nullptr});
-    if (!is_found || !is_string(value.type)) return std::nullopt;
+    add_opened_key({std::string(key)});
+    if (lookup != Lookup::kFound || !is_string(value.type)) return std::nullopt;
     if (value.type == ValueType::kPagedString)
-      read_status_ = string_calls_detail::read_paged_string(call_, key, value.mod_index, value);
+      read_status_ = string_calls_detail::read_paged_string(call_, key, value);
     return read_status_ == Lookup::kFound ? std::optional(std::string(value.data)) : std::nullopt;
   }
   // Returns whether the reply and the buffered elements each fit in the memory limit. If not, the
@@ -149,9 +144,8 @@ class CollectionReader {
   }
 
   // ---- For answer_from_collections()
-  // Checks that the read was consistent. Returns kFound if the reply can be used, and kAbsent if a
-  // key has changed during the read. Any other result says why the read failed.
-  [[nodiscard]] Lookup finish_and_validate();
+  // Returns kFound if the reply can be used. Any other result says why the read failed.
+  [[nodiscard]] Lookup finish();
   [[nodiscard]] bool found_wrong_type_key() const { return found_wrong_type_key_; }
 
  private:
@@ -161,31 +155,23 @@ class CollectionReader {
     if (!may_continue && read_status_ == Lookup::kFound) read_status_ = Lookup::kNotInMemory;
     return may_continue;
   }
-  // A key that the command has read. This record is used to detect concurrent changes to the key.
+  // A key that the command has read, and its collection if the command has opened that.
   struct OpenedKey {
     std::string key;
-    Index mod_index;  // index of the log entry that last changed the key; 0: the key was absent
-    std::shared_ptr<void> collection_keepalive;
-    Collection* collection;
+    std::shared_ptr<void> collection_keepalive = nullptr;
+    Collection* collection = nullptr;
   };
-  // Adds a key to those that finish_and_validate() checks. A command often asks for a key's type
-  // and then opens the key. If both lookups saw the same state, one check is enough.
-  void track_key_for_validation(OpenedKey opened) {
-    if (!opened_keys_.empty()) {
-      const OpenedKey& last_opened = opened_keys_.back();
-      if (last_opened.collection_keepalive == nullptr && last_opened.key == opened.key &&
-          last_opened.mod_index == opened.mod_index)
-        opened_keys_.pop_back();
-    }
+  // A command often asks for a key's type and then opens the key. That counts as one key.
+  void add_opened_key(OpenedKey opened) {
+    if (!opened_keys_.empty() && opened_keys_.back().collection_keepalive == nullptr &&
+        opened_keys_.back().key == opened.key)
+      opened_keys_.pop_back();
     opened_keys_.push_back(std::move(opened));
   }
   // Opens the collection stored in `value`, and adds `key` to `opened_keys_`.
   template <ValueType kType>
   CollectionOf<kType>* open_stored_collection(std::string_view key, const StoredValue& value);
-  // Opens a hash whose fields can expire. A write may change the hash after the key was read but
-  // before the clock is read. finish_and_validate() would miss that write, because it does not
-  // recheck a read of a single row. This function therefore adds a second item to `opened_keys_`,
-  // which forces the recheck.
+  // Opens a hash whose fields can expire, and adds the collection of their times to `opened_keys_`.
   [[nodiscard]] std::shared_ptr<Hash> open_hash_with_expiring_fields(std::string_view key,
                                                                      const StoredValue& value) {
     const ExpiryCheckTimes expiry_check_times = call_.expiry_check_times();
@@ -203,20 +189,20 @@ class CollectionReader {
         field_expiry_times(value).first_expiry_ms <= expiry_check_times.leader_time_ms;
     if (may_have_expired_fields && hash->has_field_expiring_by(expiry_check_times.leader_time_ms))
       read_status_ = Lookup::kExpiryPending;
-    opened_keys_.push_back({std::string(key), value.mod_index, hash, hash->expiry_collection()});
+    opened_keys_.push_back({std::string(key), hash, hash->expiry_collection()});
     return hash;
   }
-  // Reads all opened keys again. Returns kFound if none has changed, and kAbsent if one has. Any
-  // other result says why a lookup failed.
-  [[nodiscard]] Lookup check_keys_unchanged() const {
+  // See ReadCall::must_repeat_lookups().
+  [[nodiscard]] Lookup repeat_lookups() const {
+    const std::pair counts(call_.scratch.hits, call_.scratch.misses);
+    Lookup lookup = Lookup::kFound;
     for (const OpenedKey& opened : opened_keys_) {
       StoredValue value;
-      const Lookup lookup = call_.get(opened.key, value);
-      if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return lookup;
-      const Index current_mod_index = lookup == Lookup::kFound ? value.mod_index : Index{};
-      if (current_mod_index != opened.mod_index) return Lookup::kAbsent;
+      if (lookup == Lookup::kFound)
+        lookup = call_.treat_absent_as_found(call_.get(opened.key, value));
     }
-    return Lookup::kFound;
+    std::tie(call_.scratch.hits, call_.scratch.misses) = counts;
+    return lookup;
   }
 
   const ReadCall& call_;
@@ -229,8 +215,8 @@ class CollectionReader {
   bool found_wrong_type_key_ = false;
 };
 
-// Calls write_reply(CollectionReader&), and retries if a key changed during the read.
-// After three attempts, returns kNotInMemory, so that the caller retries on a snapshot.
+// Calls write_reply(CollectionReader&). Replaces its reply if a key has the wrong type, or if the
+// reply is too large.
 template <class WriteReply>
 [[nodiscard]] Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply,
                                              WriteReply write_reply);
@@ -423,7 +409,7 @@ CollectionOf<kType>* CollectionReader::open_stored_collection(std::string_view k
         std::make_shared<Collection>(call_.rows, value.data, collections::element_order_of(kType));
   }
   Collection* collection = &collection_calls_detail::underlying_collection(*contents);
-  track_key_for_validation({std::string(key), value.mod_index, contents, collection});
+  add_opened_key({std::string(key), contents, collection});
   // Even small collections count against the memory limit, because one command can open a million
   // of them.
   if (opened_keys_.size() > 1 && collection->is_packed()) {
@@ -438,7 +424,7 @@ CollectionOf<kType>* CollectionReader::open(std::string_view key) {
   StoredValue value;
   const Lookup lookup = call_.get(key, value);
   if (lookup == Lookup::kAbsent) {
-    track_key_for_validation({std::string(key), {}, nullptr, nullptr});
+    add_opened_key({std::string(key)});
     return nullptr;
   }
   if (lookup != Lookup::kFound) read_status_ = lookup;
@@ -448,7 +434,7 @@ CollectionOf<kType>* CollectionReader::open(std::string_view key) {
   return open_stored_collection<kType>(key, value);
 }
 
-inline Lookup CollectionReader::finish_and_validate() {
+inline Lookup CollectionReader::finish() {
   bool has_paged_collection = false;
   for (const OpenedKey& opened : opened_keys_) {
     if (opened.collection == nullptr) continue;
@@ -456,41 +442,29 @@ inline Lookup CollectionReader::finish_and_validate() {
     call_.scratch.read_bytes += opened.collection->bytes_read();
     if (read_status_ == Lookup::kFound) read_status_ = opened.collection->read_status();
   }
-  // Check that no key changed during the read. The check also runs after kFailed, because a
-  // concurrent write can make a collection look damaged. A read of a single row is atomic, and
-  // needs no check.
-  if (read_status_ != Lookup::kFound && read_status_ != Lookup::kFailed) return read_status_;
-  if (!has_paged_collection && opened_keys_.size() < 2) return read_status_;
-  const std::uint64_t saved_keyspace_hits = call_.scratch.hits;
-  const std::uint64_t saved_keyspace_misses = call_.scratch.misses;
-  const Lookup lookup = check_keys_unchanged();
-  call_.scratch.hits = saved_keyspace_hits;
-  call_.scratch.misses = saved_keyspace_misses;
-  return lookup == Lookup::kFound ? read_status_ : lookup;
+  const bool has_read_several_rows = has_paged_collection || opened_keys_.size() > 1;
+  if (read_status_ == Lookup::kFound && has_read_several_rows && call_.must_repeat_lookups())
+    return repeat_lookups();
+  return read_status_;
 }
 
 template <class WriteReply>
 Lookup answer_from_collections(const ReadCall& call, resp::Writer& reply, WriteReply write_reply) {
-  constexpr int kMaxReadAttempts = 3;
   const std::size_t reply_start_offset = reply.size();
-  for (int attempt = 0; attempt < kMaxReadAttempts; ++attempt) {
-    CollectionReader in(call, reply);
-    write_reply(in);
-    const Lookup lookup = in.finish_and_validate();
-    if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.found_wrong_type_key())
-      return lookup;
-    reply.cut_back(reply_start_offset);
-    if (lookup == Lookup::kAbsent) continue;
-    if (lookup != Lookup::kFound) return lookup;
-    if (in.found_wrong_type_key()) {
-      reply.error(kWrongTypeError);
-    } else {
-      call.scratch.is_budget_exceeded = true;
-      reply.error("ERR reply too large: ask for fewer elements at once");
-    }
-    return Lookup::kFound;
+  CollectionReader in(call, reply);
+  write_reply(in);
+  const Lookup lookup = in.finish();
+  if (lookup == Lookup::kFound && in.is_within_memory_limit() && !in.found_wrong_type_key())
+    return lookup;
+  reply.cut_back(reply_start_offset);
+  if (lookup != Lookup::kFound) return lookup;
+  if (in.found_wrong_type_key()) {
+    reply.error(kWrongTypeError);
+  } else {
+    call.scratch.is_budget_exceeded = true;
+    reply.error("ERR reply too large: ask for fewer elements at once");
   }
-  return Lookup::kNotInMemory;  // the caller retries on a snapshot (DiskReadKind::kSnapshotScan)
+  return Lookup::kFound;
 }
 
 // ---- Writing
@@ -509,7 +483,7 @@ bool read_collections_during_write(WriteCall& call, Read read) {
   CollectionReader in(read_call, call.reply);
   const std::size_t reply_start_offset = call.reply.size();
   read(in);
-  const Lookup lookup = in.finish_and_validate();
+  const Lookup lookup = in.finish();
   if (!in.is_within_memory_limit()) call.keyspace->rows().mark_over_budget();
   if (lookup != Lookup::kFound || !in.is_within_memory_limit()) {
     call.keyspace->mark_read_failed();

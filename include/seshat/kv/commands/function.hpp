@@ -288,15 +288,14 @@ inline Lookup read_all_libraries(const ReadCall& call, std::vector<FunctionLibra
   return ReadCall::treat_absent_as_found(lookup);
 }
 
-// Calls visit(code) for each library until `visit` returns false. If a library was replaced after
-// `libraries` was read, returns kNotInMemory so that the command runs again.
+// Calls visit(code) for each library until `visit` returns false.
 template <class Visit>
 Lookup for_each_library_code(const ReadCall& call, const std::vector<FunctionLibrary>& libraries,
                              Visit visit) {
   std::string code;
   for (const FunctionLibrary& library : libraries) {
     const Lookup lookup = read_library_code(call.rows, library.sha1, code);
-    if (lookup == Lookup::kAbsent) return Lookup::kNotInMemory;
+    if (lookup == Lookup::kAbsent) return Lookup::kFailed;
     if (lookup != Lookup::kFound) return lookup;
     if (!visit(std::string_view(code))) break;
   }
@@ -487,24 +486,20 @@ inline void apply_fcall(WriteCall& call) {
 // Tries to run FCALL or FCALL_RO as a read. Returns kAbsent if the call needs a log entry.
 inline Lookup try_fcall_as_read(const ReadCall& call, resp::Writer& reply) {
   using script_commands::reply_with_error;
-  const RepeatableReadMap repeatable_read_rows(call);
   FoundFunction function;
-  const Lookup lookup = find_function(repeatable_read_rows, call.args[1], function);
+  const Lookup lookup = find_function(call.rows, call.args[1], function);
   if (lookup == Lookup::kAbsent) return reply_with_error(reply, kFunctionNotFoundError);
   if (lookup != Lookup::kFound) return lookup;
   std::string_view error_text = fcall_numkeys_error(call.args);
   if (error_text.empty()) error_text = fcall_ro_write_error(call.args[0], function);
   if (!error_text.empty()) return reply_with_error(reply, error_text);
   std::string code;
-  // Read the library's code. If it is missing, the library was replaced after the lookup above.
-  // Returning kNotInMemory then makes the command run again.
   if (const Lookup code_lookup = read_library_code(call.rows, function.library_sha1, code);
       code_lookup != Lookup::kFound) {
-    return code_lookup == Lookup::kAbsent ? Lookup::kNotInMemory : code_lookup;
+    return code_lookup == Lookup::kAbsent ? Lookup::kFailed : code_lookup;
   }
-  return script_commands::run_script_as_read(call, repeatable_read_rows,
-                                             make_fcall_script_call(call.args, function, code),
-                                             function.is_read_only(), reply);
+  return script_commands::run_script_as_read(
+      call, make_fcall_script_call(call.args, function, code), function.is_read_only(), reply);
 }
 
 #else

@@ -204,18 +204,6 @@ inline Lookup dbsize(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Returns the reason why a large collection could not be read. A concurrent write can make an
-// intact collection look damaged. If the key has changed, the result is therefore kNotInMemory,
-// which makes the command run again.
-inline Lookup classify_read_failure(const Collection& collection, const ReadCall& call,
-                                    std::string_view key, Index mod_index) {
-  if (collection.read_status() != Lookup::kFailed) return collection.read_status();
-  StoredValue current_value;
-  const bool is_unchanged =
-      call.get(key, current_value) == Lookup::kFound && current_value.mod_index == mod_index;
-  return is_unchanged ? Lookup::kFailed : Lookup::kNotInMemory;
-}
-
 // Implements OBJECT ENCODING: replies with the encoding that Redis would choose for the value's
 // size and content. Unlike in Redis, APPEND does not make a string permanently "raw".
 inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
@@ -229,9 +217,7 @@ inline Lookup object_encoding(const ReadCall& call, resp::Writer& reply) {
   }
   Collection collection(call.rows, value.data, collections::element_order_of(value.type));
   const std::string_view encoding = encoding_of_collection(value.type, collection);
-  if (collection.failed()) {
-    return classify_read_failure(collection, call, call.args[2], value.mod_index);
-  }
+  if (collection.failed()) return collection.read_status();
   reply.bulk(encoding);
   return lookup;
 }
@@ -330,7 +316,7 @@ inline Lookup memory_usage(const ReadCall& call, resp::Writer& reply) {
       total_bytes +=
           estimate_collection_size_bytes(collection, static_cast<std::uint64_t>(*sample_count));
       if (collection.failed()) {
-        return classify_read_failure(collection, call, call.args[2], value.mod_index);
+        return collection.read_status();
       }
     }
     reply.integer(static_cast<std::int64_t>(total_bytes));

@@ -166,8 +166,7 @@ inline Lookup try_eval_as_read(const ReadCall& call, resp::Writer& reply) {
   const std::string_view numkeys_error = validate_numkeys(call.args);
   if (!numkeys_error.empty()) return reply_with_error(reply, numkeys_error);
   const Lookup lookup = run_script_as_read(
-      call, RepeatableReadMap(call),
-      make_script_call(call.args, sha1, shebang.source_after_shebang),
+      call, make_script_call(call.args, sha1, shebang.source_after_shebang),
       (shebang.flags & script::kNoWritesFlag) != 0 || is_read_only_command, reply);
   const bool is_new_script = stored_script_lookup == Lookup::kAbsent && !is_called_by_sha1;
   if (is_new_script && thread_local_interpreter().is_script_cached(sha1))

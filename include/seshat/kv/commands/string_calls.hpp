@@ -11,8 +11,6 @@
 //                   stored_string->write(offset, bytes);
 //                   stored_string.save();
 //
-// Guarantees: A command sees all its keys at one point in time. If a key changes while its pages
-//             are being read, the result is kNotInMemory and the command runs again (DiskReadKind).
 // Threads:    reads may run on any thread that may use `call.rows`; writes run where log entries
 //             are applied.
 #ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
@@ -34,42 +32,31 @@ using collections::String;
 
 namespace string_calls_detail {
 
-// Reads the row of a key again. Returns kNotInMemory if the key was changed after log index
-// `mod_index`.
-[[nodiscard]] inline Lookup reread_if_unchanged(const ReadCall& call, std::string_view key,
-                                                Index mod_index, StoredValue& value) {
-  const Lookup lookup =
-      read_value(call.rows, call.database_storage_number, slot_of(key), key, call.scratch, value);
-  const bool has_changed =
-      lookup == Lookup::kAbsent || (lookup == Lookup::kFound && value.mod_index != mod_index);
-  return has_changed ? Lookup::kNotInMemory : lookup;
+[[nodiscard]] inline Lookup read_key_row(const ReadCall& call, std::string_view key,
+                                         StoredValue& value) {
+  return read_value(call.rows, call.database_storage_number, slot_of(key), key, call.scratch,
+                    value);
 }
 
-// Checks that `key` did not change while its pages were being read, and returns kFound if so.
-// `mod_index` is the version that the key had at the start.
-[[nodiscard]] inline Lookup verify_key_unchanged(const ReadCall& call, std::string_view key,
-                                                 Index mod_index, const String& stored_string) {
+// Counts what was read of the string at `key`, and returns kFound if all of it could be read.
+[[nodiscard]] inline Lookup finish_reading(const ReadCall& call, std::string_view key,
+                                           const String& stored_string) {
   call.scratch.read_bytes += stored_string.bytes_read();
   const Lookup status = stored_string.read_status();
-  // A string in a separate row notices a change itself, but can't tell it from damage.
-  const bool may_have_changed = stored_string.is_paged()
-                                    ? status == Lookup::kFound && stored_string.bytes_read() != 0
-                                    : status == Lookup::kFailed;
-  if (!may_have_changed) return status;
+  const bool has_read_pages = stored_string.is_paged() && stored_string.bytes_read() != 0;
+  if (status != Lookup::kFound || !has_read_pages || !call.must_repeat_lookups()) return status;
   StoredValue value;
-  const Lookup lookup = reread_if_unchanged(call, key, mod_index, value);
-  return lookup == Lookup::kFound ? status : lookup;
+  return read_key_row(call, key, value);
 }
 
-// Reads the string at `key` again and assembles it from its pages. `value.data` then points into
-// `call.scratch`.
+// Assembles the large string at `key` from its pages. `value.data` then points into `call.scratch`.
 [[nodiscard]] inline Lookup read_paged_string(const ReadCall& call, std::string_view key,
-                                              Index mod_index, StoredValue& value) {
-  Lookup lookup = reread_if_unchanged(call, key, mod_index, value);
+                                              StoredValue& value) {
+  Lookup lookup = read_key_row(call, key, value);
   if (lookup != Lookup::kFound || value.type != ValueType::kPagedString) return lookup;
   String paged_string(call.rows, value.data, true);
   std::string bytes = paged_string.read_prefix(paged_string.size());
-  lookup = verify_key_unchanged(call, key, mod_index, paged_string);
+  lookup = finish_reading(call, key, paged_string);
   value.type = ValueType::kString;
   value.data = call.scratch.encoded_row = std::move(bytes);
   return lookup;
@@ -89,8 +76,7 @@ template <class WriteReply>
   const std::size_t reply_start_offset = reply.size();
   String stored_string(call.rows, value.data, value.type == ValueType::kPagedString);
   write_reply(&stored_string);
-  const Lookup lookup =
-      string_calls_detail::verify_key_unchanged(call, call.args[1], value.mod_index, stored_string);
+  const Lookup lookup = string_calls_detail::finish_reading(call, call.args[1], stored_string);
   if (lookup != Lookup::kFound) reply.cut_back(reply_start_offset);
   return lookup;
 }
@@ -111,27 +97,24 @@ template <class WriteReply>
 template <class Visit>
 [[nodiscard]] Lookup visit_string_values(const ReadCall& call, Args keys, Visit visit) {
   // A large string's pages can't be read inside get_many(). So when such a string appears, stop
-  // visiting, and only record the version of that key and of each later key. The loop below then
+  // visiting, and only record whether that key and each later key exists. The loop below then
   // reads and visits the recorded keys.
   std::size_t next_key_index = 0;
-  // Each key's mod_index; nullopt: the key is absent.
-  std::vector<std::optional<Index>> deferred_key_versions;
+  std::vector<bool> remaining_keys_exist;
   Lookup lookup = call.get_many(keys, [&](const StoredValue* value) -> bool {
-    if (deferred_key_versions.empty() &&
+    if (remaining_keys_exist.empty() &&
         (value == nullptr || value->type != ValueType::kPagedString)) {
       ++next_key_index;
       return visit(value);
     }
-    deferred_key_versions.push_back(value != nullptr ? std::optional(value->mod_index)
-                                                     : std::nullopt);
+    remaining_keys_exist.push_back(value != nullptr);
     return true;
   });
-  for (const std::optional<Index>& mod_index : deferred_key_versions) {
+  for (const bool exists : remaining_keys_exist) {
     StoredValue value;
-    if (lookup == Lookup::kFound && mod_index)
-      lookup =
-          string_calls_detail::read_paged_string(call, keys[next_key_index], *mod_index, value);
-    if (lookup != Lookup::kFound || !visit(mod_index ? &value : nullptr)) break;
+    if (lookup == Lookup::kFound && exists)
+      lookup = string_calls_detail::read_paged_string(call, keys[next_key_index], value);
+    if (lookup != Lookup::kFound || !visit(exists ? &value : nullptr)) break;
     ++next_key_index;
   }
   return lookup;

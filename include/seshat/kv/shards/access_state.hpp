@@ -190,45 +190,22 @@ struct ShardAccessState {
 };
 
 // Shares a ShardAccessState between its writer (the thread that applies entries) and its readers.
-//
-//   writer:  announce a change ──> make the changed rows visible ──> publish() the new state
-//   reader:  current() ──> read the rows ──> check that its keys were not locked or moved since
+// The state changes together with the rows, under Storage::visibility_mutex().
 class PublishedAccessState {
  public:
   // ---- Called on the event loop
   [[nodiscard]] const std::shared_ptr<const ShardAccessState>& current() const {
-    if (published_version_ != event_loop_state_->version) refresh_event_loop_state();
+    if (published_version_ != event_loop_state_->version) event_loop_state_ = latest();
     return event_loop_state_;
   }
-  // Returns whether any keys were locked or moved since current() returned `seen_state`.
-  [[nodiscard]] bool has_changed_since(const ShardAccessState& seen_state) const {
-    return last_change_version_ > seen_state.version;
-  }
-  // Returns whether key ownership may have changed since current() returned `seen_state`.
-  [[nodiscard]] bool have_keys_moved_since(const ShardAccessState& seen_state) const {
-    return last_ownership_change_version_ > seen_state.version;
-  }
-  // Returns whether one of the keys may have been locked since current() returned `seen_state`.
-  [[nodiscard]] bool was_any_key_locked_since(const ShardAccessState& seen_state,
-                                              const ReadWriteSet& read_write_set) const {
-    return std::ranges::any_of(read_write_set.keys, [&](ReadWriteSet::LockId lock_id) {
-      return last_lock_version_by_bucket_[lock_id.slot_or_database %
-                                          last_lock_version_by_bucket_.size()] > seen_state.version;
-    });
+
+  // ---- Called on any thread
+  [[nodiscard]] std::shared_ptr<const ShardAccessState> latest() const {
+    const std::lock_guard lock(mutex_);
+    return published_state_;
   }
 
   // ---- Called on the thread that applies entries
-  void announce_ownership_change(std::uint64_t version) {
-    last_ownership_change_version_ = last_change_version_ = version;
-  }
-  // Warns readers that the keys in `locks` are about to be locked. `version` is the new state's
-  // version.
-  void announce_lock_change(const ReadWriteSet& locks, std::uint64_t version) {
-    for (const ReadWriteSet::LockId lock_id : locks.keys)
-      last_lock_version_by_bucket_[lock_id.slot_or_database % last_lock_version_by_bucket_.size()] =
-          version;
-    last_change_version_ = version;
-  }
   // Makes a new state visible to other threads.
   void publish(const std::shared_ptr<const ShardAccessState>& state) {
     if (published_version_ == state->version) return;
@@ -238,24 +215,11 @@ class PublishedAccessState {
   }
 
  private:
-  // Replaces the event loop's state with the most recently published one.
-  void refresh_event_loop_state() const {
-    const std::lock_guard lock(mutex_);
-    event_loop_state_ = published_state_;
-  }
-
   mutable std::shared_ptr<const ShardAccessState> event_loop_state_ =
       std::make_shared<const ShardAccessState>();
   std::atomic<std::uint64_t> published_version_{0};
-  // The state version at which key locks or key ownership last changed.
-  std::atomic<std::uint64_t> last_change_version_{0};
-  // The state version at which the shard's key ownership last changed.
-  std::atomic<std::uint64_t> last_ownership_change_version_{0};
-  // When a key was last locked, as a ShardAccessState::version. Keys are grouped into buckets by
-  // slot or database.
-  std::array<std::atomic<std::uint64_t>, 1024> last_lock_version_by_bucket_{};
   mutable std::mutex mutex_;  // protects `published_state_`
-  std::shared_ptr<const ShardAccessState> published_state_;
+  std::shared_ptr<const ShardAccessState> published_state_ = event_loop_state_;
 };
 
 }  // namespace seshat

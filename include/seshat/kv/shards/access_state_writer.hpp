@@ -41,7 +41,6 @@ class AccessStateWriter {
     state.ownership = std::make_shared<const Ownership>(std::move(ownership));
     state.version = ++last_state_version_;
     state_ = std::make_shared<const ShardAccessState>(std::move(state));
-    published_state_.announce_ownership_change(last_state_version_);
     return {};
   }
 
@@ -81,12 +80,8 @@ class AccessStateWriter {
     write_abort_and_refusal_row(rows);
   }
   void set_ownership(Ownership new_ownership, Batch& rows) {
-    const Ownership& old_ownership = *state_->ownership;
-    const bool affects_readers = new_ownership.role != old_ownership.role ||
-                                 new_ownership.are_keys_closed != old_ownership.are_keys_closed;
     rows.put(kOwnershipRowKey, protobuf::encode<proto::Ownership>(new_ownership));
     mutable_state().ownership = std::make_shared<const Ownership>(std::move(new_ownership));
-    if (affects_readers) published_state_.announce_ownership_change(last_state_version_);
   }
   // Stores a transaction that is prepared or committed, but not yet finished. For a committed
   // transaction, `operation` omits the Redis commands.
@@ -94,9 +89,7 @@ class AccessStateWriter {
                               std::uint64_t time_ms, Batch& rows) {
     rows.put(transaction_row_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
                                                index, time_ms, codec::encode(operation)}));
-    const ReadWriteSet& locks =
-        add_transaction_to_state(mutable_state(), step, operation, index).locks;
-    if (locks.may_write) published_state_.announce_lock_change(locks, last_state_version_);
+    add_transaction_to_state(mutable_state(), step, operation, index);
   }
   // Deletes the records of these transactions and releases their key locks.
   void erase_open_transactions(std::span<const TransactionId> ids, Batch& rows) {

@@ -96,7 +96,36 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
   }
 }
 
+inline constexpr std::size_t kLockIdBytes = 8;
+inline constexpr std::string_view kAllLockIds = "*";
+
+// Adds a result of encode_lock_ids() to `read_write_set`.
+inline void add_lock_ids(ReadWriteSet& read_write_set, std::string_view encoded) {
+  if (encoded == kAllLockIds) read_write_set.uses_all_keys = true;
+  for (; encoded.size() >= kLockIdBytes; encoded.remove_prefix(kLockIdBytes)) {
+    const std::uint64_t unit = read_big_endian(encoded.substr(0, 4));
+    if (unit >= kSlotAndDatabaseCount) continue;
+    read_write_set.keys.push_back(
+        {static_cast<SlotOrDatabase>(unit),
+         static_cast<std::uint32_t>(read_big_endian(encoded.substr(4, 4)))});
+  }
+}
+
 }  // namespace read_write_set_detail
+
+// Encodes the keys for Operation::deferred_read_keys: four bytes of the slot or database and four of
+// the hash for each key, or "*" for all keys. Many keys count as all keys, to keep the entry small.
+[[nodiscard]] inline std::string encode_lock_ids(const ReadWriteSet& read_write_set) {
+  constexpr std::size_t kMaxKeys = 256;
+  if (read_write_set.uses_all_keys || read_write_set.keys.size() > kMaxKeys)
+    return std::string(read_write_set_detail::kAllLockIds);
+  std::string encoded;
+  for (const ReadWriteSet::LockId lock_id : read_write_set.keys) {
+    append_big_endian(encoded, lock_id.slot_or_database, 4);
+    append_big_endian(encoded, lock_id.hash, 4);
+  }
+  return encoded;
+}
 
 // Returns the keys that a command reads and writes.
 [[nodiscard]] inline ReadWriteSet read_write_set_of(const Command& command, Args args,
@@ -150,6 +179,7 @@ inline void add_outbox_keys(ReadWriteSet& read_write_set, const Operation& opera
     default:
       break;
   }
+  read_write_set_detail::add_lock_ids(read_write_set, operation.deferred_read_keys);
   for (const std::string_view encoded_read : operation.carried_reads) {
     if (const Result<Operation> read = codec::decode_operation(encoded_read))
       read_write_set_detail::add_transaction_keys(read_write_set, read->arguments, read->scope);

@@ -6,15 +6,16 @@
 //
 //   the request        may start behind              because
 //   a write            running writes                they go into one log, by one channel
-//                      waiting reads                 its log entry carries them, and runs them first
+//                      waiting reads                 this node runs them just before it applies the write
 //   a read             running reads                 it only asks for a read index; see may_execute()
 //   PUBLISH            nothing
 //   several shards     nothing
 //
-// Requests to different shards do not wait for each other, unless the order is strict.
+// Requests to different shards do not wait for each other, unless the order is strict, or both
+// are scripts that publish.
 //
 //   kRunning ──┬──> finished
-//      ^       ├──> kWaiting   it is not its turn ──> kCarried: a later write has taken it along
+//      ^       ├──> kWaiting   it is not its turn ──> kDeferred: see deferred_reads.hpp
 //      │       ├──> kRefused   it has done nothing: no leader, a locked key, or too few steps
 //      │       ├──> kBlocked   BLPOP has found no element
 //      │       └──> kReplaced  another request runs in its place
@@ -43,7 +44,7 @@ namespace seshat {
 // What RequestOrder knows about a request.
 class OrderedRequest : public QueuedReply {
  public:
-  enum class State : std::uint8_t { kRunning, kWaiting, kCarried, kRefused, kBlocked, kReplaced };
+  enum class State : std::uint8_t { kRunning, kWaiting, kDeferred, kRefused, kBlocked, kReplaced };
   enum class Access : std::uint8_t {
     kNone,  // it uses no keys, or is a part of an exclusive request
     kRead,
@@ -59,8 +60,9 @@ class OrderedRequest : public QueuedReply {
 
   Route route;
   Access access = Access::kNone;
-  bool can_share_entry = false;     // a read can be carried; a write can carry reads
+  bool allows_deferral = false;     // a read can be deferred; a write can start behind such reads
   bool publishes_on_apply = false;  // it has a script
+  bool waits_for_scripts = false;   // it may not start behind scripts in other shards
   bool publishes_on_reply = false;  // it is a transaction with PUBLISH
 
  private:
@@ -105,8 +107,12 @@ class RequestOrder {
   [[nodiscard]] bool is_oldest(const Request& request) {
     return request.access == Access::kNone || earlier_than(request).empty();
   }
-  // Marks the waiting reads before `write` as carried, and returns them, oldest first.
-  [[nodiscard]] std::vector<Request*> take_reads_before(const Request& write);
+  [[nodiscard]] bool follows_script_in_other_shard(const Request& request) {
+    return (earlier_than(request).scripts & ~shard_of(request)) != 0;
+  }
+  // Marks the waiting reads before `write` as deferred, and returns them.
+  [[nodiscard]] std::vector<Request*> defer_reads_before(const Request& write);
+  [[nodiscard]] bool has_deferred_reads() const { return deferred_count_ != 0; }
 
   // ---- Changes of state
   void set_state(Request& request, State state);
@@ -162,7 +168,8 @@ class RequestOrder {
     std::uint64_t end_position = 0;
     ShardMask reading = 0;
     ShardMask writing = 0;
-    ShardMask waiting_reads = 0;  // a write could carry them
+    ShardMask waiting_reads = 0;  // a write could defer them
+    ShardMask scripts = 0;        // they may publish
     ShardMask held = 0;           // nothing may start behind these requests
     std::uint64_t oldest_routing_epoch = UINT64_MAX;
     bool has_message = false;
@@ -201,6 +208,7 @@ class RequestOrder {
   const bool is_strict_;
   Earlier earlier_;  // a cache, so that a pipeline of n requests costs n steps
   std::size_t waiting_count_ = 0;
+  std::size_t deferred_count_ = 0;
   std::size_t barrier_count_ = 0;
   std::uint64_t last_waiting_write_position_ = 0;
   std::uint64_t last_refused_position_ = 0;
@@ -227,10 +235,11 @@ bool RequestOrder<Request>::may_start(const Request& request) {
 
   const bool may_publish = request.publishes_on_apply || request.publishes_on_reply;
   if (earlier.reading != 0 || (earlier.has_message && (may_publish || is_strict_)) ||
-      (earlier.publishes_on_reply && request.publishes_on_apply))
+      (earlier.publishes_on_reply && request.publishes_on_apply) ||
+      (request.waits_for_scripts && (earlier.scripts & ~shard) != 0))
     return false;
-  // The carried reads may have caused the refusal, so a retry goes without them.
-  if ((earlier.waiting_reads & shard) != 0 && (!request.can_share_entry || is_recovering()))
+  // The keys of deferred reads may have caused the refusal, so a retry waits for the reads.
+  if ((earlier.waiting_reads & shard) != 0 && (!request.allows_deferral || is_recovering()))
     return false;
   return (earlier.writing & shard) == 0 || request.can_follow_writes();
 }
@@ -255,14 +264,15 @@ void RequestOrder<Request>::add_to_summary(const Request& request) {
   earlier_.publishes_on_reply = earlier_.publishes_on_reply || request.publishes_on_reply;
   earlier_.oldest_routing_epoch =
       std::min(earlier_.oldest_routing_epoch, request.route.routing_epoch);
+  if (request.publishes_on_apply) earlier_.scripts |= shard_of(request);
   const bool is_read = request.access == Access::kRead;
   if (request.access == Access::kExclusive || request.is_retried_alone_) {
     earlier_.held = kAllShards;
   } else if (request.state_ == State::kRunning && is_read) {
     earlier_.reading |= shard_of(request);
-  } else if (request.state_ == State::kRunning || request.state_ == State::kCarried) {
+  } else if (request.state_ == State::kRunning || request.state_ == State::kDeferred) {
     earlier_.writing |= shard_of(request);
-  } else if (request.state_ == State::kWaiting && is_read && request.can_share_entry) {
+  } else if (request.state_ == State::kWaiting && is_read && request.allows_deferral) {
     earlier_.waiting_reads |= shard_of(request);
   } else {
     earlier_.held |= shard_of(request);
@@ -270,7 +280,7 @@ void RequestOrder<Request>::add_to_summary(const Request& request) {
 }
 
 template <class Request>
-std::vector<Request*> RequestOrder<Request>::take_reads_before(const Request& write) {
+std::vector<Request*> RequestOrder<Request>::defer_reads_before(const Request& write) {
   std::vector<Request*> reads;
   if (waiting_count_ == 0 || write.access != Access::kWrite) return reads;
   Earlier earlier = earlier_than(write);
@@ -281,13 +291,12 @@ std::vector<Request*> RequestOrder<Request>::take_reads_before(const Request& wr
         shard_of(*other) != shard_of(write))
       continue;
     if (other->state_ != State::kWaiting) break;
-    set_state(*other, State::kCarried);
+    set_state(*other, State::kDeferred);
     reads.push_back(other);
   }
   earlier.waiting_reads &= ~shard_of(write);
   earlier.writing |= shard_of(write);
   earlier_ = earlier;
-  std::ranges::reverse(reads);
   return reads;
 }
 
@@ -295,6 +304,8 @@ template <class Request>
 void RequestOrder<Request>::set_state(Request& request, State state) {
   if (request.position_ < earlier_.end_position) earlier_ = {};
   if (is_waiting(request)) --waiting_count_;
+  if (request.state_ == State::kDeferred) --deferred_count_;
+  if (state == State::kDeferred) ++deferred_count_;
   request.state_ = state;
   request.is_retried_alone_ = false;
   if (is_waiting(request)) {

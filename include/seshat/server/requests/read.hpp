@@ -4,10 +4,14 @@
 //   run() ──> this node may serve reads, and the rows are in memory ──> reply at once
 //         └─> ReadRequest: wait for Raft ──> memory ──> the disk (other threads) ──> reply
 //                  │                            └── a key is about to expire: a log entry first
-//                  └── this node has no replica: the leader reads (remote_reads.hpp)
+//                  ├── this node has no replica: the leader reads (remote_reads.hpp)
+//                  └── it is between two writes: deferred_reads.hpp
+//
+// A read sees one state of its shard. On the event loop, it holds the mutex under which entries
+// become visible. On another thread, it reads a ShardView.
 //
 // Guarantees: A read sees the earlier writes of its connection. It never sees later writes of that
-//             connection, because those wait for the read or carry it (order.hpp). It never sees
+//             connection, because those wait for the read or defer it (order.hpp). It never sees
 //             older data than the connection's previous read of the same shard, because it waits
 //             for that read. Stale reads (client.follower_reads) are exempt from this last rule.
 // Threads:    the event loop. A disk read runs on one of the store's threads, and changes only its
@@ -19,14 +23,15 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
-#include <thread>
 #include <utility>
 #include <vector>
 
 #include "seshat/base/budget.hpp"
+#include "seshat/base/random.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/records.hpp"
@@ -68,6 +73,7 @@ struct RemoteRead {
 
 // The reply of a script or transaction that was tried as a read, but needs a log entry.
 inline constexpr std::string_view kNeedsLogEntryReply = "-NEEDSLOG\r\n";
+inline constexpr std::string_view kStorageFailureReply = "-ERR storage failure\r\n";
 
 // The parts of a read that only a ReadRequest needs.
 struct ReadOptions {
@@ -79,6 +85,8 @@ struct ReadOptions {
   Index ignore_locks_after_index = ShardAccessState::kMaxLogIndex;
   std::string* call_report = nullptr;  // receives the commands that a script calls, and their keys
   const std::string* acl_rules = nullptr;  // null: those of the session
+  std::uint64_t random_seed = 0;           // 0: that of the next ReadRequest
+  std::uint64_t deferred_time_ms = 0;      // if not 0, the time at which the read happens
 };
 // The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
 // nothing. `args` then holds the arguments for the next attempt.
@@ -120,7 +128,9 @@ inline bool record_script_calls(ServerControl& server, std::string_view call_rep
 // Executes the reads of one connection.
 class ReadExecutor {
  public:
-  explicit ReadExecutor(InFlightRequests& requests) : requests_(requests) {}
+  explicit ReadExecutor(InFlightRequests& requests)
+      : requests_(requests),
+        random_state_(requests.host.control().unix_time_us() ^ requests.session.id << 40) {}
 
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
   void run(const Command& command, Args args, const Route& route);
@@ -144,22 +154,23 @@ class ReadExecutor {
   }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
-  // Returns the storage numbers of the group's databases. A storage number identifies a database in
-  // the keys of stored rows. After this call, key_access_times() refers to `group`.
-  [[nodiscard]] const DatabaseStorageNumbers& select_shard_and_get_storage_numbers(GroupId group);
-  // Returns the key access times (OBJECT IDLETIME) of the group last passed to
-  // select_shard_and_get_storage_numbers(). Returns null if access times are not recorded.
-  [[nodiscard]] KeyAccessTimes* key_access_times() const { return key_access_times_; }
+  // Returns the seed for all attempts of one read, so that they look like one run.
+  [[nodiscard]] std::uint64_t take_random_seed() { return splitmix64(random_state_); }
 
   // Returns whether the client may WATCH `new_key_count` more keys,
   // and replies with an error if not.
   [[nodiscard]] bool check_watch_or_reply_error(std::size_t new_key_count);
 
  private:
+  // Points the members below at `group`, and keeps its state from changing.
+  [[nodiscard]] std::unique_lock<std::mutex> lock_shard(GroupId group);
+
   InFlightRequests& requests_;
   ReadScratch scratch_;
+  std::uint64_t random_state_;
   // Cached pointers for the most recently read shard. They avoid repeated calls to the store.
   GroupId cached_group_;
+  std::mutex* visibility_mutex_ = nullptr;
   const DatabaseStorageNumbers* storage_numbers_ = nullptr;
   KeyAccessTimes* key_access_times_ = nullptr;
   const PublishedAccessState* published_access_state_ = nullptr;
@@ -170,7 +181,9 @@ class ReadRequest : public Request {
  public:
   ReadRequest(InFlightRequests& connection_requests, const Command* request_command,
               ReadExecutor& read_executor)
-      : Request(connection_requests, request_command), read_executor_(read_executor) {}
+      : Request(connection_requests, request_command),
+        read_executor_(read_executor),
+        random_seed_(read_executor.take_random_seed()) {}
 
   // Starts the read, or lets it wait for its turn.
   void begin() {
@@ -198,26 +211,11 @@ class ReadRequest : public Request {
                                                allows_follower_read, *this);
   }
   // Executes the read on another thread, so that the event loop does not wait for the disk. The
-  // first attempt may do only a little work. If that is not enough, the read is retried with a
-  // higher limit or on a snapshot.
+  // first attempt may do only a little work. If that is not enough, the read is retried on the
+  // threads for long reads.
   void read_from_disk() {
-    read_from_disk(command->has_flag(kScripting) ? DiskReadKind::kManyLookups
-                                                 : DiskReadKind::kFewLookups);
-  }
-  void read_from_disk(DiskReadKind read_kind);
-  // Lets the event loop finish a disk read.
-  // `call_report` lists the commands that a script has called.
-  void post_disk_read_result(ReplicatedStore& store, const ReadScratch& scratch,
-                             std::string call_report) {
-    store.post(
-        [this, hits = scratch.hits, misses = scratch.misses, call_report = std::move(call_report)] {
-          if (!validate_disk_read_or_restart()) return;
-          requests.host.control().stats.keyspace_hits += hits;
-          requests.host.control().stats.keyspace_misses += misses;
-          record_script_calls(requests.host.control(), call_report);
-          if (script_tracking_epoch) script_call_report_ = call_report;
-          finish_or_block();
-        });
+    const bool is_long = command->has_flag(kScripting) || command->kind == CommandKind::kScan;
+    read_from_disk(is_long ? DiskReadKind::kManyLookups : DiskReadKind::kFewLookups);
   }
   // Proposes a log entry that advances the replicated time, and then repeats the read. This is
   // needed when a key has expired by the leader's clock, but not yet in the replicated state.
@@ -242,22 +240,39 @@ class ReadRequest : public Request {
     read_remotely();
     return true;
   }
-  [[nodiscard]] std::string encode_carried_read() const override {
-    return carried_reads::encode_command(route.database, args);
+
+  // ---- For deferred_reads.hpp
+  [[nodiscard]] ReadWriteSet keys() const {
+    return read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
+                             route.database, route.scope);
   }
-  void finish_carried_read(const Outcome& outcome) override {
-    resp::Writer reply_writer = writer();
-    kv::reply_in_client_protocol(outcome.reply, *command, args.size(), reply_writer);
-    requests.finish(*this);
+  // Returns whether the replica has paused for this read, which fixes the state that it sees.
+  [[nodiscard]] bool has_reached_pause() const { return deferred_time_ms_ != 0; }
+  // Fixes the present state as the one that this read sees, at `time_ms`. Runs the read if
+  // `may_run_now` and that is cheap, and otherwise takes a view. The call may delete this object.
+  void run_or_take_view(std::uint64_t time_ms, bool may_run_now);
+  // Makes this a normal read again.
+  void cancel_deferral() {
+    view_.reset();
+    deferred_time_ms_ = 0;
+    wait_reason_ = WaitReason::kTurn;
+    requests.order.set_state(*this, State::kWaiting);
   }
+  std::uint64_t deferral_id = 0;  // the same for all reads before one write
 
   // A script's ACL rules, from when it arrived. The session may get another user before it runs.
   std::string acl_rules;
 
  protected:
-  // Continues a read that has only waited for an earlier read. Returns false if it must begin
-  // again.
+  // Continues a deferred read, or one that has only waited for an earlier read. Returns false if it
+  // must begin again.
   [[nodiscard]] bool try_resume() {
+    if (state() == State::kDeferred) {
+      if (view_ != nullptr && wait_reason_ != WaitReason::kDisk &&
+          !requests.must_wait_for_client(route.group))
+        read_from_disk();
+      return true;
+    }
     if (wait_reason_ != WaitReason::kEarlierRead || requests.order.is_recovering() ||
         route.routing_epoch != requests.routing.routing_epoch() ||
         replica_generation_at_wait_ != replica_generation())
@@ -278,7 +293,7 @@ class ReadRequest : public Request {
     kTurn,          // restart()
     kEarlierRead,   // restart(); the replica is recent enough
     kReadIndex,     // on_read_allowed()
-    kDisk,          // post_disk_read_result()
+    kDisk,          // on_disk_read_done()
     kLock,          // wait_until_readable()
     kClockAdvance,  // on_done(), as for the next ones
     kRemoteRead,
@@ -287,7 +302,27 @@ class ReadRequest : public Request {
   };
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
+  // What a thread needs for a disk read besides the request, and what it has found out.
+  struct DiskRead {
+    DiskReadKind kind;
+    Budget budget;
+    ExpiryCheckTimes expiry_times;
+    kv::Limits limits;
+    KeyAccessTimes* access_times;
+    bool is_monitored;
+    std::uint64_t replica_generation;
+    Lookup lookup = Lookup::kFound;
+    std::uint64_t hits = 0;
+    std::uint64_t misses = 0;
+    std::string call_report = {};  // the commands that a script has called
+  };
+  void read_from_disk(DiskReadKind read_kind);
   [[nodiscard]] Budget disk_read_budget(DiskReadKind read_kind) const;
+  // These two run on the thread of the disk read.
+  [[nodiscard]] bool may_read_in(const ShardAccessState& access_state) const;
+  void read_view(const ShardView& view, DiskRead& read);
+  void on_disk_read_done(const DiskRead& read);
+  [[nodiscard]] Lookup try_read_from_memory();
   [[nodiscard]] std::uint64_t replica_generation() const {
     return requests.host.store().replica_generation(route.group);
   }
@@ -305,7 +340,6 @@ class ReadRequest : public Request {
   // log.
   void wait_for_available_keys();
   [[nodiscard]] bool try_read_migrating_keys(const ReadWriteSet& read_write_set);
-  [[nodiscard]] bool validate_disk_read_or_restart();
   // Forwards the read to another node, which executes it and returns the reply.
   void read_remotely();
   void handle_remote_reply(std::string_view encoded_reply);
@@ -350,9 +384,9 @@ class ReadRequest : public Request {
 
   ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
-  // Detects whether the local replica was replaced during a disk read. Holds the value of
-  // replica_generation() from the start of that read.
-  std::uint64_t replica_generation_before_read_ = 0;
+  const std::uint64_t random_seed_;
+  std::uint64_t deferred_time_ms_ = 0;     // see run_or_take_view()
+  std::shared_ptr<const ShardView> view_;  // set for a deferred read that has not run at its pause
   // InFlightRequests::leader_served_read_count(), as this read has last seen it.
   std::uint64_t last_seen_leader_read_count_ = 0;
   // The connection's last write when the read began. An earlier script may turn out to write.
@@ -414,9 +448,8 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& ro
   request.args.assign(args.begin(), args.end());
   requests_.replies.set_memory_usage(request, args_bytes);
   if (request.sub_request_receiver == nullptr) request.access = Request::Access::kRead;
-  request.can_share_entry = !block_timeout_ms && is_plain_key_read(command) &&
-                            !requests_.session.no_touch &&
-                            requests_.can_share_entry(args_bytes, carried_reads::kMaxRequestBytes);
+  const bool is_script = command.has_flag(kScripting) && command.keys.numkeys_position != 0;
+  request.allows_deferral = !block_timeout_ms && (is_plain_key_read(command) || is_script);
   // Otherwise a key could change between a later read and the WATCH, and EXEC would not notice.
   if (is_watch) requests_.delay_later_requests(request);
   if (blocking_read != nullptr) {
@@ -448,20 +481,19 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
                                                  Args args, resp::Writer& reply,
                                                  const ReadOptions& options) {
   const auto& [retry_args, is_blocking_retry, has_shard_clock_advanced, ignore_locks_after_index,
-               call_report, acl_rules] = options;
+               call_report, acl_rules, random_seed, deferred_time_ms] = options;
   ConnectionHost& host = requests_.host;
   const LazyExpiryCheckTimes expiry_times{host.store(), route.group, requests_.session.read_only,
                                           has_shard_clock_advanced};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = false;
-  const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
-  const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
-  const std::uint32_t storage_number = storage_numbers.storage_number(route.database);
-  const ShardAccessState& access_state_before = *published_access_state_->current();
-  if (!access_state_before.can_skip_key_checks(route.routing_epoch) &&
-      access_state_before.check_access(
-          read_write_set_of(command, args, route.database, route.scope), route.routing_epoch,
-          ignore_locks_after_index) != ShardAccessState::AccessDecision::kAllowed)
+  std::unique_lock lock = lock_shard(route.group);
+  const std::uint32_t storage_number = storage_numbers_->storage_number(route.database);
+  const ShardAccessState& access_state = *published_access_state_->current();
+  if (!access_state.can_skip_key_checks(route.routing_epoch) &&
+      access_state.check_access(read_write_set_of(command, args, route.database, route.scope),
+                                route.routing_epoch, ignore_locks_after_index) !=
+          ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
@@ -478,7 +510,10 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   call.retry_args = retry_args;
   call.is_blocking_retry = is_blocking_retry;
   call.key_access_times = key_access_times_;
-  call.database_storage_numbers = &storage_numbers;
+  if (deferred_time_ms != 0)
+    call.expiry_clock = ExpiryCheckTimes{deferred_time_ms, deferred_time_ms, true};
+  std::uint64_t next_random_state = random_state_;
+  call.random_seed = random_seed != 0 ? random_seed : splitmix64(next_random_state);
   std::unique_ptr<ScriptCallRecorder> call_recorder;
   if (command.has_flag(kScripting)) {
     call_recorder = std::make_unique<ScriptCallRecorder>(host.control().monitor_feed.has_clients(),
@@ -489,17 +524,13 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
   Lookup lookup = command.read(call, reply);
-  if (published_access_state_->has_changed_since(access_state_before) &&
-      read_detail::is_read_outdated(*published_access_state_, access_state_before, command, args,
-                                    route)) {
+  lock.unlock();
+  if (scratch_.is_budget_exceeded) {
     reply.cut_back(reply_size_before_command);
-    lookup = Lookup::kLockedOrMoved;
-  } else if (scratch_.is_budget_exceeded ||
-             (lookup == Lookup::kFound && !storage_numbers.is_unchanged_since(seqlock_version))) {
-    reply.cut_back(reply_size_before_command);
-    lookup = Lookup::kNotInMemory;  // the read was too large, or raced with FLUSHDB or SWAPDB
+    lookup = Lookup::kNotInMemory;
   }
   if (lookup == Lookup::kFound) {
+    random_state_ = next_random_state;
     host.control().stats.keyspace_hits += scratch_.hits;
     host.control().stats.keyspace_misses += scratch_.misses;
     if (call_recorder) record_script_calls(host.control(), call_recorder->encode_report());
@@ -513,30 +544,26 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
                                           const std::vector<std::string>& keys) {
   constexpr std::size_t kMaxKeysToCheck = 128;  // checking more keys would delay the event loop
   if (keys.size() > kMaxKeysToCheck) return false;
-  const DatabaseStorageNumbers& storage_numbers = select_shard_and_get_storage_numbers(route.group);
-  const std::uint64_t seqlock_version = storage_numbers.seqlock_version();
-  const ShardAccessState& access_state_before = *published_access_state_->current();
-  if (!access_state_before.can_skip_key_checks(route.routing_epoch)) return false;
+  const std::unique_lock lock = lock_shard(route.group);
+  if (!published_access_state_->current()->can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
-  for (const std::string& key : keys) {
-    const Lookup lookup = read_value(requests_.host.store().cached_rows(route.group),
-                                     storage_numbers.storage_number(route.database), slot_of(key),
-                                     key, scratch_, value);
-    if (lookup != Lookup::kAbsent) return false;
-  }
-  return storage_numbers.is_unchanged_since(seqlock_version) &&
-         !published_access_state_->has_changed_since(access_state_before);
+  return std::ranges::all_of(keys, [&](const std::string& key) {
+    return read_value(requests_.host.store().cached_rows(route.group),
+                      storage_numbers_->storage_number(route.database), slot_of(key), key, scratch_,
+                      value) == Lookup::kAbsent;
+  });
 }
 
-inline const DatabaseStorageNumbers& ReadExecutor::select_shard_and_get_storage_numbers(
-    GroupId group) {
-  if (storage_numbers_ == nullptr || cached_group_ != group) {
-    storage_numbers_ = &requests_.host.store().database_storage_numbers(group);
-    key_access_times_ = requests_.host.store().key_access_times(group);
-    published_access_state_ = &requests_.host.store().access_state(group);
+inline std::unique_lock<std::mutex> ReadExecutor::lock_shard(GroupId group) {
+  if (visibility_mutex_ == nullptr || cached_group_ != group) {
+    ReplicatedStore& store = requests_.host.store();
+    visibility_mutex_ = &store.visibility_mutex(group);
+    storage_numbers_ = &store.database_storage_numbers(group);
+    key_access_times_ = store.key_access_times(group);
+    published_access_state_ = &store.access_state(group);
     cached_group_ = group;
   }
-  return *storage_numbers_;
+  return std::unique_lock(*visibility_mutex_);
 }
 
 // ---- ReadRequest --------------------------------------------------------------------------------
@@ -578,15 +605,8 @@ inline void ReadRequest::on_read_allowed() {
     return requests.host.store().post([this] { wait_until_readable(); });
   }
   if (!check_key_access_or_retry()) return;
-  if (command->kind == CommandKind::kScan) return read_from_disk(DiskReadKind::kSnapshotScan);
-  requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
-  const std::vector<std::string_view> arg_views(args.begin(), args.end());
-  resp::Writer reply_writer = writer();
-  switch (read_executor_.try_read_from_memory(
-      *command, route, arg_views, reply_writer,
-      {is_blocking_command() ? &retry_args_ : nullptr, has_ever_blocked(),
-       has_shard_clock_advanced_, ignore_locks_after_index_,
-       script_tracking_epoch ? &script_call_report_ : nullptr, &acl_rules})) {
+  if (command->kind == CommandKind::kScan) return read_from_disk();
+  switch (try_read_from_memory()) {
     case Lookup::kLockedOrMoved:
       retry_args_.clear();
       return wait_for_available_keys();
@@ -598,7 +618,7 @@ inline void ReadRequest::on_read_allowed() {
       reply = kNeedsLogEntryReply;
       break;
     case Lookup::kFailed:
-      reply_writer.error("ERR storage failure");
+      reply = kStorageFailureReply;
       break;
     default:
       break;
@@ -606,12 +626,31 @@ inline void ReadRequest::on_read_allowed() {
   finish_or_block();
 }
 
+inline Lookup ReadRequest::try_read_from_memory() {
+  requests.record_trace_event(*this, RequestEvent::Kind::kReadMemory);
+  const std::vector<std::string_view> arg_views(args.begin(), args.end());
+  resp::Writer reply_writer = writer();
+  return read_executor_.try_read_from_memory(
+      *command, route, arg_views, reply_writer,
+      {is_blocking_command() ? &retry_args_ : nullptr, has_ever_blocked(),
+       has_shard_clock_advanced_, ignore_locks_after_index_,
+       script_tracking_epoch ? &script_call_report_ : nullptr, &acl_rules, random_seed_,
+       deferred_time_ms_});
+}
+
+inline void ReadRequest::run_or_take_view(std::uint64_t time_ms, bool may_run_now) {
+  if (requests.is_disconnected) return requests.finish(*this);
+  deferred_time_ms_ = std::max<std::uint64_t>(time_ms, 1);
+  if (may_run_now && try_read_from_memory() == Lookup::kFound) return finish_or_block();
+  reply.clear();
+  wait_reason_ = WaitReason::kTurn;
+  view_ = requests.host.store().hold_view(route.group, route.database);
+}
+
 inline bool ReadRequest::check_key_access_or_retry() {
   access_state_ = requests.host.store().access_state(route.group).current();
   if (access_state_->can_skip_key_checks(route.routing_epoch)) return true;
-  const ReadWriteSet read_write_set =
-      read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
-                        route.database, route.scope);
+  const ReadWriteSet read_write_set = keys();
   if (lock_wait_count_ == 0 && !read_detail::needs_atomic_read(*command, read_write_set))
     ignore_locks_after_index_ = access_state_->last_prepare_log_index();
   const ShardAccessState::AccessDecision access_decision =
@@ -668,9 +707,7 @@ inline void ReadRequest::wait_for_available_keys() {
   constexpr std::uint64_t kMaxLockWaitMs = 100;
   const std::uint64_t now_ms = requests.host.control().now_ms();
   if (lock_wait_count_++ == 0) lock_wait_deadline_ms_ = now_ms + kMaxLockWaitMs;
-  const ReadWriteSet read_write_set =
-      read_write_set_of(*command, std::vector<std::string_view>(args.begin(), args.end()),
-                        route.database, route.scope);
+  const ReadWriteSet read_write_set = keys();
   const bool should_read_through_log =
       lock_wait_count_ > 1 && read_detail::needs_atomic_read(*command, read_write_set) &&
       (command->flags & (kNoMulti | kScripting)) == 0 && command->kind != CommandKind::kScan;
@@ -684,14 +721,13 @@ inline void ReadRequest::wait_for_available_keys() {
 }
 
 inline void ReadRequest::restart() {
-  if (requests.is_disconnected) return requests.finish(*this);
   if (try_resume()) return;
+  if (requests.is_disconnected) return requests.finish(*this);
   const std::vector<std::string_view> arg_views(args.begin(), args.end());
   RouteBuilder route_builder(requests.routing, requests.session, route.database);
   if (!try_reroute(route_builder.add(*command, arg_views))) return;
   lock_wait_count_ = clock_advance_count_ = 0;
   ignore_locks_after_index_ = ShardAccessState::kMaxLogIndex;
-  replica_generation_before_read_ = 0;
   has_shard_clock_advanced_ = false;
   if (route.multi_shard_mask != 0 ||
       RouteBuilder::must_broadcast_to_shards(requests.routing, *command, route.database)) {
@@ -715,98 +751,113 @@ inline Budget ReadRequest::disk_read_budget(DiskReadKind read_kind) const {
   return {std::min(max_reply_bytes, max_small_read_bytes), max_small_read_bytes, true};
 }
 
-// Executes the read on the store's thread pool. The read is repeated in these cases:
-//  - A large collection kept changing during the read. The next attempt uses a snapshot.
-//  - FLUSHDB, SWAPDB or a snapshot installation ran during the read. To detect this,
-//    `seqlock_version` is read before and checked after the read. Scans need no such check.
-//  - The replica has left this node. The read may then have seen no data.
+// Unless the read is deferred, its thread takes the view. A read in the queue thus holds no rows.
 inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
-  if (replica_generation() == 0) return read_remotely();
-  if (access_state_ == nullptr && !check_key_access_or_retry()) return;
-  if (replica_generation_before_read_ == 0) replica_generation_before_read_ = replica_generation();
+  if (view_ == nullptr && replica_generation() == 0) return read_remotely();
+  if (view_ == nullptr && access_state_ == nullptr && !check_key_access_or_retry()) return;
   requests.record_trace_event(*this, RequestEvent::Kind::kReadDisk);
   wait_reason_ = WaitReason::kDisk;
   ReplicatedStore& store = requests.host.store();
-  const bool is_scan = command->kind == CommandKind::kScan;
-  const DatabaseStorageNumbers& storage_numbers =
-      read_executor_.select_shard_and_get_storage_numbers(route.group);
-  const Budget budget = disk_read_budget(read_kind);
-  auto read_task = [this, &store, read_kind, is_scan, budget, &storage_numbers,
-                    seqlock_version = storage_numbers.seqlock_version(),
-                    expiry_times =
-                        store.expiry_check_times(route.group, requests.session.read_only),
-                    access_times = read_executor_.key_access_times(),
-                    is_monitored = requests.host.control().monitor_feed.has_clients(),
-                    limits = requests.host.limits()](const OrderedMap& stored_rows) {
-    resp::Writer reply_writer = writer();
-    const std::size_t reply_size_before_command = reply_writer.size();
-    const std::vector<std::string_view> arg_views(args.begin(), args.end());
-    ReadScratch scratch;
-    const BudgetedMap budgeted_rows(stored_rows, budget.max_work_units);
-    ReadCall call{budgeted_rows, arg_views, route.slot, scratch,
-                  ExpiryCheckTimes{expiry_times.applied_time_ms, expiry_times.leader_time_ms,
-                                   has_shard_clock_advanced_}};
-    ScriptCallRecorder call_recorder(is_monitored, script_tracking_epoch.has_value());
-    call.call_recorder = &call_recorder;
-    call.first_key_position = read_detail::first_key_position(*command);
-    call.budget = read_kind == DiskReadKind::kFewLookups ? budget : Budget{budget.max_memory_bytes};
-    call.database = route.database;
-    call.database_storage_number = storage_numbers.storage_number(route.database);
-    call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
-    call.is_blocking_retry = has_ever_blocked();
-    call.key_access_times = access_times;
-    call.database_storage_numbers = &storage_numbers;
-    call.permissions = acl_rules;
-    call.scope = route.scope;
-    call.max_memory_bytes = limits.max_memory_bytes;
-    call.max_steps = command->is_write() ? Operation::kDefaultMaxSteps : limits.max_steps_per_read;
-    call.reads_snapshot = read_kind == DiskReadKind::kSnapshotScan;
-    call.unowned_keys = &access_state_->ownership->unowned_keys;
-    const Lookup lookup = command->read(call, reply_writer);
-    if (!is_scan && !storage_numbers.is_unchanged_since(seqlock_version)) {
-      reply_writer.cut_back(reply_size_before_command);
-      std::this_thread::yield();
-      return store.post([this, read_kind] { read_from_disk(read_kind); });
-    }
-    if (read_kind == DiskReadKind::kFewLookups &&
-        (scratch.is_budget_exceeded || lookup == Lookup::kNotInMemory)) {
-      reply_writer.cut_back(reply_size_before_command);
-      return store.post([this] { read_from_disk(DiskReadKind::kManyLookups); });
-    }
-    if (lookup == Lookup::kExpiryPending) return store.post([this] { propose_entry_and_retry(); });
-    if (lookup == Lookup::kNotInMemory && read_kind == DiskReadKind::kManyLookups &&
-        !budgeted_rows.is_over_budget()) {
-      return store.post([this] { read_from_disk(DiskReadKind::kSnapshotScan); });
-    }
-    if (lookup == Lookup::kAbsent) {
-      reply = kNeedsLogEntryReply;
-      return post_disk_read_result(store, {}, {});
-    }
-    if (lookup != Lookup::kFound) {
-      reply_writer.error(budgeted_rows.is_over_budget() ? kv::kReadTooLargeError
-                                                        : "ERR storage failure");
-    }
-    post_disk_read_result(store, scratch, call_recorder.encode_report());
+  ExpiryCheckTimes expiry_times{deferred_time_ms_, deferred_time_ms_, true};
+  if (view_ == nullptr) {
+    expiry_times = store.expiry_check_times(route.group, requests.session.read_only);
+    expiry_times.is_applied_time_fresh = has_shard_clock_advanced_;
+  }
+  DiskRead read{read_kind,
+                disk_read_budget(read_kind),
+                expiry_times,
+                requests.host.limits(),
+                store.key_access_times(route.group),
+                requests.host.control().monitor_feed.has_clients(),
+                replica_generation()};
+  auto read_task = [this, &store, read, is_wanted = wants_reply()](const OrderedMap&) mutable {
+    if (is_wanted) read_view(view_ ? *view_ : store.open_view(route.group, route.database), read);
+    store.post([this, read = std::move(read)] { on_disk_read_done(read); });
   };
-  store.read_from_disk(route.group, is_scan ? DiskReadKind::kSnapshotScan : read_kind,
-                       std::move(read_task));
+  store.read_from_disk(route.group, read_kind, std::move(read_task));
 }
 
-// Returns whether the result of a disk read is still valid. If not, restarts the read.
-inline bool ReadRequest::validate_disk_read_or_restart() {
-  const PublishedAccessState& published_access_state =
-      requests.host.store().access_state(route.group);
-  const bool is_read_outdated =
-      published_access_state.has_changed_since(*access_state_) &&
-      read_detail::is_read_outdated(published_access_state, *access_state_, *command,
-                                    std::vector<std::string_view>(args.begin(), args.end()), route);
-  if (std::exchange(replica_generation_before_read_, 0) == replica_generation() &&
-      !is_read_outdated)
+// Returns whether the read may still use its keys, which check_key_access_or_retry() has allowed.
+inline bool ReadRequest::may_read_in(const ShardAccessState& access_state) const {
+  if (access_state.version == access_state_->version ||
+      access_state.can_skip_key_checks(route.routing_epoch))
     return true;
-  reply.clear();
-  retry_args_.clear();
-  is_read_outdated ? wait_for_available_keys() : wait_until_readable();
-  return false;
+  const ReadWriteSet read_write_set = keys();
+  const Index max_prepare_index = read_detail::needs_atomic_read(*command, read_write_set)
+                                      ? ShardAccessState::kMaxLogIndex
+                                      : Index{};
+  return access_state.check_access(read_write_set, route.routing_epoch, max_prepare_index) ==
+         ShardAccessState::AccessDecision::kAllowed;
+}
+
+// Leaves kNotInMemory in `read.lookup` only if the read needs a larger budget.
+inline void ReadRequest::read_view(const ShardView& view, DiskRead& read) {
+  if (!has_reached_pause() && !may_read_in(*view.access_state)) {
+    read.lookup = Lookup::kLockedOrMoved;
+    return;
+  }
+  const bool is_short = read.kind == DiskReadKind::kFewLookups;
+  const std::vector<std::string_view> arg_views(args.begin(), args.end());
+  ReadScratch scratch;
+  const BudgetedMap budgeted_rows(*view.rows, read.budget.max_work_units);
+  read.expiry_times.applied_time_ms =
+      std::max(read.expiry_times.applied_time_ms, view.applied_time_ms);
+  ReadCall call{budgeted_rows, arg_views, route.slot, scratch, read.expiry_times};
+  ScriptCallRecorder call_recorder(read.is_monitored, script_tracking_epoch.has_value());
+  call.call_recorder = &call_recorder;
+  call.first_key_position = read_detail::first_key_position(*command);
+  call.budget = is_short ? read.budget : Budget{read.budget.max_memory_bytes};
+  call.database = route.database;
+  call.database_storage_number = view.storage_number;
+  call.random_seed = random_seed_;
+  call.retry_args = is_blocking_command() ? &retry_args_ : nullptr;
+  call.is_blocking_retry = has_ever_blocked();
+  call.key_access_times = read.access_times;
+  call.permissions = acl_rules;
+  call.scope = route.scope;
+  call.max_memory_bytes = read.limits.max_memory_bytes;
+  call.max_steps =
+      command->is_write() ? Operation::kDefaultMaxSteps : read.limits.max_steps_per_read;
+  call.unowned_keys = &view.access_state->ownership->unowned_keys;
+  resp::Writer reply_writer = writer();
+  read.lookup = command->read(call, reply_writer);
+  if (is_short && (scratch.is_budget_exceeded || read.lookup == Lookup::kNotInMemory)) {
+    read.lookup = Lookup::kNotInMemory;
+    return;
+  }
+  if (read.lookup == Lookup::kExpiryPending) return;
+  if (read.lookup == Lookup::kAbsent) {
+    reply = kNeedsLogEntryReply;
+  } else if (read.lookup != Lookup::kFound && budgeted_rows.is_over_budget()) {
+    reply_writer.error(kv::kReadTooLargeError);
+  } else if (read.lookup != Lookup::kFound) {
+    reply = kStorageFailureReply;
+  } else {
+    read.hits = scratch.hits;
+    read.misses = scratch.misses;
+    read.call_report = call_recorder.encode_report();
+  }
+  read.lookup = Lookup::kFound;
+}
+
+inline void ReadRequest::on_disk_read_done(const DiskRead& read) {
+  // If the replica has left this node, the read may have seen no data.
+  const bool has_replica_changed =
+      view_ == nullptr && read.replica_generation != replica_generation();
+  if (read.lookup != Lookup::kFound || has_replica_changed || requests.is_disconnected) {
+    reply.clear();
+    retry_args_.clear();
+  }
+  if (requests.is_disconnected) return requests.finish(*this);
+  if (has_replica_changed) return wait_until_readable();
+  if (read.lookup == Lookup::kNotInMemory) return read_from_disk(DiskReadKind::kManyLookups);
+  if (read.lookup == Lookup::kExpiryPending) return propose_entry_and_retry();
+  if (read.lookup == Lookup::kLockedOrMoved) return wait_for_available_keys();
+  requests.host.control().stats.keyspace_hits += read.hits;
+  requests.host.control().stats.keyspace_misses += read.misses;
+  record_script_calls(requests.host.control(), read.call_report);
+  if (script_tracking_epoch) script_call_report_ = read.call_report;
+  finish_or_block();
 }
 
 inline void ReadRequest::propose_entry_and_retry(OperationType type) {
@@ -866,6 +917,7 @@ inline void ReadRequest::on_finish() {
   if (!refusal_reason) requests.track_script_keys(script_tracking_epoch, script_call_report_);
   if (is_watch_command()) finish_watch();
   std::vector<std::string>().swap(args);
+  view_.reset();
 }
 
 // ---- WATCH --------------------------------------------------------------------------------------

@@ -2,7 +2,8 @@
 // seshat/server/requests/read_attempt.hpp - tries a script or a transaction as a read.
 //
 // The attempt takes the place of its request. After any trouble, it replies kNeedsLogEntryReply,
-// and the request continues as a write.
+// and the request continues as a write. A damaged value is the exception: the read fails, because
+// a log entry that met the value would stop the replica.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_REQUESTS_READ_ATTEMPT_HPP
@@ -104,6 +105,7 @@ class MultiShardReadAttempt final : public Request {
   }
   void take_replies(GroupId shard, std::string replies) {
     SplitTransaction::ShardPart& part = transaction_.parts_by_shard().at(shard);
+    has_storage_failed_ = has_storage_failed_ || replies == kStorageFailureReply;
     if (is_second_round_) {
       has_failed_ =
           has_failed_ || !replies.starts_with(':') || !part.encoded_replies.ends_with(replies);
@@ -132,7 +134,7 @@ class MultiShardReadAttempt final : public Request {
     requests.finish(*this);
   }
   void give_up() {
-    reply = kNeedsLogEntryReply;
+    reply = has_storage_failed_ ? kStorageFailureReply : kNeedsLogEntryReply;
     requests.finish(*this);
   }
 
@@ -143,6 +145,7 @@ class MultiShardReadAttempt final : public Request {
   std::size_t reply_bytes_ = 0;
   bool is_second_round_ = false;
   bool has_failed_ = false;
+  bool has_storage_failed_ = false;
   std::optional<GroupId> unversioned_shard_;
 };
 

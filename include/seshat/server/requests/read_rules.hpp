@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/requests/read_rules.hpp - how much a read may do, and when it must be repeated.
+// seshat/server/requests/read_rules.hpp - how much a read may do, and which locks concern it.
 //
 // Threads: any.
 #ifndef SESHAT_SERVER_REQUESTS_READ_RULES_HPP
@@ -39,24 +39,12 @@ inline int first_key_position(const Command& command) {
   return command.keys.first > 0 ? command.keys.first : kNoKeyPosition;
 }
 
-// Returns whether the read must see several keys atomically. Such a read must be repeated if a
-// transaction locks one of its keys during the read. Otherwise it could mix values from before and
-// after the transaction.
+// Returns whether the read must see several keys atomically. Such a read must also wait for locks
+// that were taken after it arrived. Otherwise it could miss a transaction, but see a later write.
 inline bool needs_atomic_read(const Command& command, const ReadWriteSet& read_write_set) {
   return !read_write_set.uses_exactly_one_key() && !read_write_set.uses_all_keys &&
          command.kind != CommandKind::kWatch && command.block_timeout_of == nullptr &&
          &command != &versioned_read::kVersionedReadCommand;
-}
-
-// Returns whether a read must be repeated because keys were moved or locked while it ran.
-// `access_state_before` holds the shard's key ownership and locks from before the read.
-inline bool is_read_outdated(const PublishedAccessState& published_access_state,
-                             const ShardAccessState& access_state_before, const Command& command,
-                             Args args, const Route& route) {
-  if (published_access_state.have_keys_moved_since(access_state_before)) return true;
-  const ReadWriteSet read_write_set = read_write_set_of(command, args, route.database, route.scope);
-  return needs_atomic_read(command, read_write_set) &&
-         published_access_state.was_any_key_locked_since(access_state_before, read_write_set);
 }
 
 }  // namespace read_detail

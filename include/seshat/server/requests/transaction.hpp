@@ -20,10 +20,14 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/crypto.hpp"
 #include "seshat/config/profile.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/kv/script_calls.hpp"
+#include "seshat/kv/script_source.hpp"
+#include "seshat/kv/script_store.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/commands/acl.hpp"
@@ -264,10 +268,12 @@ class TransactionExecutor {
     const auto is_write = [](const Request& earlier) {
       return earlier.access == Request::Access::kWrite;
     };
+    const bool follows_write = prediction != ScriptHistory::Prediction::kWrites &&
+                               requests_.order.find(is_write) != nullptr;
+    if (follows_write && script_id != 0 && try_run_as_read_only(command, args, route)) return;
     // A new script behind a write shares that write's sync, and does not wait to be tried as a read.
     bool may_only_read = script_id != 0 && prediction != ScriptHistory::Prediction::kWrites &&
-                         (prediction == ScriptHistory::Prediction::kReads ||
-                          requests_.order.find(is_write) == nullptr);
+                         (prediction == ScriptHistory::Prediction::kReads || !follows_write);
     if (may_only_read && requests_.replies.empty() &&
         requests_.host.store().can_read_now(route.group, requests_.last_write_ticket(route.group),
                                             requests_.session.read_only)) {
@@ -285,12 +291,36 @@ class TransactionExecutor {
     request.route = route;
     request.script_tracking_epoch = requests_.script_tracking_epoch(command);
     request.set_script_id(script_id);
+    // Later calls of a script must see that it is no longer stored.
+    if (command.name == "script|flush") requests_.delay_later_requests(request);
     if (may_only_read) request.expect_only_reads(read_executor_);
     requests_.hold_invalidations_behind(request);
     request.propose(std::move(operation));
   }
 
  private:
+  // Runs EVAL or EVALSHA as its read-only variant, which can be deferred (deferred_reads.hpp).
+  // Returns false unless the script is stored and can't write.
+  [[nodiscard]] bool try_run_as_read_only(const Command& command, Args args, const Route& route) {
+    constexpr std::size_t kMaxCheckedBytes = 8 << 10;  // each call checks the source again
+    const bool is_named_by_sha1 = command.name == "evalsha";
+    if ((!is_named_by_sha1 && command.name != "eval") || args[1].size() > kMaxCheckedBytes)
+      return false;
+    const std::optional<std::string> sha1 =
+        sha1_from_hex(is_named_by_sha1 ? to_lower(args[1]) : sha1_hex(args[1]));
+    std::string source;
+    if (!sha1 ||
+        read_script(requests_.host.store().cached_rows(route.group), *sha1, source) !=
+            Lookup::kFound ||
+        source.size() > kMaxCheckedBytes ||
+        !script_commands::is_proven_read_only(
+            source, script_commands::commands_for_scripts(ClusterVersion::kNewest)))
+      return false;
+    std::vector<std::string_view> read_only_args(args.begin(), args.end());
+    read_only_args[0] = is_named_by_sha1 ? "evalsha_ro" : "eval_ro";
+    read_executor_.run(*kv::find(read_only_args), read_only_args, route);
+    return true;
+  }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
   [[nodiscard]] std::string find_permission_error(const TransactionQueue& transaction) const {

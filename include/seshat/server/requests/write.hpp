@@ -30,6 +30,7 @@
 #include "seshat/resp.hpp"
 #include "seshat/server/blocked_clients.hpp"
 #include "seshat/server/requests.hpp"
+#include "seshat/server/requests/deferred_reads.hpp"
 #include "seshat/server/requests/read_attempt.hpp"
 
 namespace seshat {
@@ -55,21 +56,28 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     const GroupId group = route.group;
 
     if (!slow_attempt_index_ && is_too_large_to_repeat(operation)) {
-      slow_attempt_index_ = Index{};
+      slow_attempt_index_ = operation.first_attempt_index =
+          requests.host.store().known_commit_index(group);
       operation.step_budget = StepBudget::kLarge;
     }
     set_access(operation);
+    if (access == Access::kRead && allows_deferral) return try_as_read(operation);
     if (!try_start()) return set_operation_to_retry(codec::encode(operation));
     if (access == Access::kRead) return try_as_read(operation);
     if (access == Access::kExclusive && read_executor_ != nullptr)
       return try_as_multi_shard_read(operation);
     mark_for_shard(operation);
-    if (operation.type == OperationType::kScripts)
+    if (operation.type == OperationType::kScripts) {
       operation.preceding_message = last_message_in_other_shard();
+      operation.must_not_publish =
+          access == Access::kWrite && requests.order.follows_script_in_other_shard(*this);
+    }
+    if (route.multi_shard_mask != 0) operation.first_attempt_time_ms = 0;
+    operation.deferred_read_keys = {};
     maybe_save_for_retry(operation);
-    std::vector<std::string> encoded_reads;
-    carried_reads_ = requests.order.take_reads_before(*this);
-    if (!carried_reads_.empty()) add_carried_reads(operation, encoded_reads);
+    std::string deferred_read_keys;
+    deferral_ = deferred_reads::begin(*this, deferred_read_keys);
+    operation.deferred_read_keys = deferred_read_keys;
     if (route.multi_shard_mask != 0)
       return connection_requests.host.store().propose_multi_shard(operation, retry_wait_ms(),
                                                                   *this);
@@ -78,22 +86,25 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (ticket.was_refused()) return;
     write_ticket = ticket;
     connection_requests.record_last_write(group, ticket);
+    if (deferral_.id != 0) deferred_reads::await_pause(requests, deferral_, ticket);
   }
 
   // ---- Request
   void on_done(const Outcome& outcome) override {
     if (outcome.kind == Outcome::Kind::kRetry) return retry_after_shard_refusal(outcome);
-    slow_attempt_index_.reset();
-    if (!carried_reads_.empty()) finish_carried_reads(outcome.carried_replies);
+    const bool needed_many_steps = std::exchange(slow_attempt_index_, std::nullopt).has_value() ||
+                                   outcome.kind == Outcome::Kind::kLimitExceeded;
     if (route.multi_shard_mask != 0 && read_executor_ == nullptr) record_multi_shard_commit();
     requests.slow_write_limiter.adjust_limit(may_be_slow_, outcome.was_slow);
     const bool has_script_written =
         !outcome.called_commands.empty() &&
         record_script_calls(requests.host.control(), outcome.called_commands, &requests.session);
-    record_script_run(has_script_written || outcome.was_slow);
+    record_script_run(has_script_written || needed_many_steps);
     const bool has_reply = outcome.kind == Outcome::Kind::kReply;
     const bool had_no_effect =
         outcome.kind == Outcome::Kind::kAborted || outcome.kind == Outcome::Kind::kLimitExceeded;
+    if (publishes_on_apply)
+      requests.has_last_script_published = outcome.detail_as<Index>() != Index{};
     if (outcome.detail_as<Index>() != Index{}) {
       requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
       requests.session.last_message_shard = route.group;
@@ -114,10 +125,8 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (refusal != Refusal::kTimeout && write_ticket.forwarded_request_id == 0) {
       requests.forget_last_write(route.group, write_ticket);
     }
-    for (Request* read : std::exchange(carried_reads_, {})) {
-      if (may_have_run(refusal) || !requests.try_queue_for_retry(*read, RetryWaitReason::kLeader))
-        read->refuse(refusal);
-    }
+    if (is_outcome_unknown(refusal)) deferred_reads::fail(requests, deferral_, refusal);
+    if (!may_have_run(refusal)) deferred_reads::cancel(*this, deferral_, refusal);
     if (try_stay_blocked(refusal)) return;
     if (!should_wait_for_leader(refusal) || encoded_retry_operation_.empty())
       return refuse(refusal);
@@ -129,10 +138,6 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     requests.slow_write_limiter.end_write(may_be_slow_);
     std::string().swap(encoded_retry_operation_);
   }
-  [[nodiscard]] std::string encode_carried_read() const override {
-    return encoded_retry_operation_;
-  }
-  void finish_carried_read(const Outcome& outcome) override { on_done(outcome); }
 
  protected:
   // Retries the write with its saved operation.
@@ -187,6 +192,10 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
 
   // Writes the reply and finishes the request.
   virtual void finish_with_outcome(const Outcome& outcome) = 0;
+  // Returns whether `outcome` fits this request. An outcome from another node must be checked.
+  [[nodiscard]] virtual bool is_valid_outcome(const Outcome& outcome) const {
+    return kv::is_valid_outcome(outcome, false, 1);
+  }
   // Called if the operation was executed, but the client will not get the replies of its commands.
   virtual void on_replies_discarded() {}
 
@@ -220,15 +229,18 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     }
     access = read_executor_ != nullptr ? Access::kRead : Access::kWrite;
     publishes_on_apply = has_scripts(operation.type);
-    if (access == Access::kWrite && !requests.order.has_waiting_requests()) return;
-    const bool is_unknown_script = access == Access::kRead && script_id_ != 0 &&
-                                   requests.host.control().script_history.predict(script_id_) !=
-                                       ScriptHistory::Prediction::kReads;
-    can_share_entry =
-        !is_blocking_command() && !is_unknown_script &&
-        requests.can_share_entry(TransactionQueue::command_size_bytes(operation.arguments),
-                                 access == Access::kRead ? carried_reads::kMaxRequestBytes
-                                                         : carried_reads::kMaxWriteBytes);
+    // Since 2.0, a script need not wait, because the shard can refuse it if it publishes.
+    waits_for_scripts =
+        publishes_on_apply && (requests.has_last_script_published ||
+                               requests.host.store().cluster_version() < ClusterVersion::k2_0);
+    if (access == Access::kRead) {
+      // A script or a watched transaction may need a log entry after all, so a write waits for it.
+      allows_deferral = script_id_ == 0 && !requests.order.is_oldest(*this) &&
+                        decode_transaction(operation.arguments)->watched_keys.empty();
+    } else {
+      allows_deferral = requests.order.has_waiting_requests() && !is_blocking_command() &&
+                        deferred_reads::is_possible(requests, route);
+    }
   }
   // Returns whether the write counts as slow without a first attempt, because replicating it twice
   // would delay others more. A script never does, because it may be endless.
@@ -271,32 +283,6 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
       operation.max_transaction_size_bytes = requests.host.limits().max_transaction_size_bytes;
   }
 
-  // ---- Carried reads (kv/carried_reads.hpp)
-  // `operation` then points into `encoded_reads`.
-  void add_carried_reads(Operation& operation, std::vector<std::string>& encoded_reads) {
-    for (Request* read : carried_reads_) {
-      encoded_reads.push_back(read->encode_carried_read());
-      requests.replies.reserve(*read, carried_reads::kMaxReplyBytes / 32);  // see ValueSizeEstimate
-    }
-    operation.carried_reads.assign(encoded_reads.begin(), encoded_reads.end());
-    operation.step_budget = StepBudget::kSmall;
-  }
-  void finish_carried_reads(std::string_view carried_replies) {
-    for (Request* read : std::exchange(carried_reads_, {})) {
-      const std::optional<Outcome> outcome = carried_reads::take_outcome(carried_replies);
-      if (requests.is_disconnected) {
-        requests.finish(*read);
-      } else if (outcome &&
-                 (write_ticket.forwarded_request_id == 0 || read->is_valid_outcome(*outcome))) {
-        read->finish_carried_read(*outcome);
-      } else {
-        read->refuse(Refusal::kOutcomeUnknown);
-      }
-    }
-    ServerStats& stats = requests.host.control().stats;
-    carried_reads::add_lookup_counts(carried_replies, stats.keyspace_hits, stats.keyspace_misses);
-  }
-
   // ---- As a read (read_attempt.hpp)
   void try_as_read(const Operation& operation) {
     set_operation_to_retry(codec::encode(operation));
@@ -312,9 +298,12 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     attempt.route = route;
     attempt.acl_rules = operation.permissions;
     attempt.access = Access::kRead;
-    attempt.protocol = resp::Protocol::kResp3;  // as in an Outcome
+    attempt.allows_deferral = allows_deferral;
+    attempt.publishes_on_apply = publishes_on_apply;  // it may continue as a write
+    attempt.protocol = resp::Protocol::kResp3;        // as in an Outcome
     attempt.script_tracking_epoch = script_tracking_epoch;
     requests.order.replace(*this, attempt);
+    read_attempt_ = &attempt;
     attempt.begin();
   }
   void try_as_multi_shard_read(const Operation& operation) {
@@ -327,11 +316,19 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   }
   [[nodiscard]] Request& parent_request() override { return *this; }
   void on_reply(std::string attempt_reply, std::optional<Refusal> refusal) override {
+    const ReadAttempt* attempt = std::exchange(read_attempt_, nullptr);
     if (refusal) return refuse(*refusal);
+    if (attempt_reply == kStorageFailureReply || requests.is_disconnected) {
+      reply = std::move(attempt_reply);
+      return requests.finish(*this);
+    }
     const Outcome outcome{Outcome::Kind::kReply, 0, std::move(attempt_reply)};
     if (outcome.reply == kNeedsLogEntryReply ||
         outcome.reply.size() > requests.host.limits().max_transaction_size_bytes ||
         !is_valid_outcome(outcome)) {
+      // After a pause, a later write has run. A log entry would only have met the same limit.
+      if (attempt != nullptr && attempt->has_reached_pause())
+        return on_done({.kind = Outcome::Kind::kLimitExceeded, .detail = Outcome::kReplyTooLarge});
       read_executor_ = nullptr;
       return restart();
     }
@@ -347,10 +344,10 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   void retry_after_shard_refusal(const Outcome& outcome) {
     Result<Operation> operation = codec::decode_operation(outcome.reply);
     if (!operation || requests.is_disconnected) return on_failed(Refusal::kRetry);
-    for (Request* read : std::exchange(carried_reads_, {}))
-      requests.order.set_state(*read, State::kWaiting);
-    operation->carried_reads.clear();
+    deferred_reads::cancel(*this, deferral_, std::nullopt);
     if (outcome.was_slow) slow_attempt_index_ = outcome.detail_as<Index>();
+    if (outcome.was_slow && requests.host.store().cluster_version() >= ClusterVersion::k2_0)
+      operation->first_attempt_time_ms = operation->time_ms;
     Index& last_refused_index = requests.last_refused_write_by_shard[route.group];
     last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
     retry_operation_later(codec::encode(*operation), slow_attempt_index_
@@ -384,9 +381,11 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   const bool may_be_slow_;
   ReadExecutor* read_executor_ = nullptr;  // set while the request is expected to only read
   std::size_t script_id_ = 0;
-  std::optional<Index> slow_attempt_index_;  // set for a slow write; 0: no first attempt
-  std::vector<Request*> carried_reads_;      // the reads in this write's log entry
-  std::string encoded_retry_operation_;      // the encoded operation, kept for a retry
+  // Set for a slow write: the index of its first attempt, or the commit index when it arrived.
+  std::optional<Index> slow_attempt_index_;
+  const ReadAttempt* read_attempt_ = nullptr;  // set while it runs
+  deferred_reads::Deferral deferral_;
+  std::string encoded_retry_operation_;  // the encoded operation, kept for a retry
 };
 
 // A write that consists of a single command.
