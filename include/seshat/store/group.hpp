@@ -272,6 +272,10 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
   const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->memory_only_view(), batch_changes,
                    kMaxInlineApplyReadBytes);
+  // Pauses (cluster/apply_pauses.hpp) make batches short. A few reads from Linux's file cache then
+  // cost less than a switch of threads.
+  constexpr int kMaxFileCacheReads = 16;
+  batch.allow_file_cache_reads(generation->nonblocking_view(), kMaxFileCacheReads);
   Result<std::vector<Outcome>> outcomes =
       machine->apply(batch, entries, {awaited_entries, kMaxInlineApplyOutputBytes, true});
   if (batch.has_aborted_lookup() || !outcomes) return std::nullopt;

@@ -304,6 +304,12 @@ class StoreBatch final : public Batch {
     on_first_disk_read_ = std::move(on_first_disk_read);
   }
 
+  // Lets up to `count` lookups use `map` if a row is not in the base map's memory.
+  void allow_file_cache_reads(const CachedColumnFamilyMap& map, int count) {
+    file_cache_map_ = &map;
+    remaining_file_cache_read_count_ = count;
+  }
+
   // Returns the RocksDB status of the last failed lookup, or OK if no lookup has failed.
   [[nodiscard]] const rocksdb::Status& last_read_error() const { return last_read_error_; }
   // Returns whether a lookup was not answered because it needed the disk or exceeded the read
@@ -354,6 +360,10 @@ class StoreBatch final : public Batch {
     if (has_value) return *has_value ? Lookup::kFound : Lookup::kAbsent;
     rocksdb::Status status;
     Lookup lookup = base_map_.get(key, value, status);
+    if (lookup == Lookup::kNotInMemory && remaining_file_cache_read_count_ > 0) {
+      --remaining_file_cache_read_count_;
+      lookup = file_cache_map_->get(key, value, status);
+    }
     if (disk_fallback_map_ != nullptr && lookup != Lookup::kFound && lookup != Lookup::kAbsent) {
       if (on_first_disk_read_) std::exchange(on_first_disk_read_, nullptr)();
       lookup = disk_fallback_map_->get(key, value, status);
@@ -365,6 +375,8 @@ class StoreBatch final : public Batch {
   WriteBehindBuffer& write_behind_buffer_;
   const CachedColumnFamilyMap& base_map_;
   const CachedColumnFamilyMap* disk_fallback_map_ = nullptr;
+  const CachedColumnFamilyMap* file_cache_map_ = nullptr;
+  mutable int remaining_file_cache_read_count_ = 0;
   mutable std::function<void()> on_first_disk_read_;
   RowTable& changes_;
   mutable std::unique_ptr<SnapshotMap> scanned_rows_;   // the state before this batch
