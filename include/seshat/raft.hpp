@@ -762,9 +762,8 @@ class Raft {
   // Reports that the leader of `position.term` has committed that entry, as its reply to a client
   // shows. A follower can then apply the entry before the next AppendEntries arrives.
   void committed_by_leader(Position position) {
-    if (role_ != Role::kFollower || position.term != current_term_ || snapshot_being_installed_)
-      return;
-    commit_index_ = std::max(commit_index_, std::min(position.index, leader_match_index_));
+    if (role_ == Role::kFollower && position.term == current_term_ && !snapshot_being_installed_)
+      commit_index_ = std::max(commit_index_, std::min(position.index, leader_match_index_));
   }
   // Makes Ready::committed repeat the entries after last_applied(). Call it if the owner has taken
   // committed entries, but discarded them without applying them.
@@ -1074,10 +1073,6 @@ class Raft {
   // Completes the reads whose heartbeat round a majority has answered. Starts a new round if other
   // reads need it.
   void confirm_reads(std::uint64_t now_ms);
-  void fail_waiting_reads() {
-    for (const WaitingRead& read : waiting_reads_) read_results_.push_back({read.id, false, {}});
-    waiting_reads_.clear();
-  }
 
   // Leadership transfer (thesis 3.10)
   void advance_leadership_transfer(std::uint64_t elapsed_ms);
@@ -1644,7 +1639,8 @@ inline void Raft::become_leader(std::uint64_t now_ms) {
 
 inline void Raft::clear_leader_state() {
   if (role_ != Role::kLeader) return;
-  fail_waiting_reads();
+  for (const WaitingRead& read : std::exchange(waiting_reads_, {}))
+    read_results_.push_back({read.id, false, {}});
   leadership_transfer_.reset();
   log_fetch_requests_.clear();
   peers_needing_snapshot_.clear();

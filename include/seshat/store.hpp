@@ -383,27 +383,8 @@ class Store final : public Storage {
         return fail_after_write_error("applied changes could not be written: " + status.ToString());
     }
     WorkBatch work;
-    work.log_compactions = take_ready_log_compactions({});
+    work.log_compactions = pending_log_compactions_.take_ready({});
     if (write_log_batch(work)) write_synced_sequence_file(sync_wal_and_report_durable(work));
-  }
-  // Queues `new_compactions`, then dequeues and returns all log compactions that are ready. A
-  // compaction is ready when RocksDB holds the effects of all log entries that it would delete.
-  [[nodiscard]] std::vector<LogCompaction> take_ready_log_compactions(
-      std::vector<LogCompaction> new_compactions) {
-    for (LogCompaction& compaction : new_compactions) {
-      compaction.last_index =
-          std::min(compaction.last_index, Index{compaction.group->applied_index});
-      pending_log_compactions_.push_back(compaction);
-    }
-    const auto is_awaiting_flush = [](const LogCompaction& compaction) {
-      return compaction.last_index > Index{compaction.group->flushed_applied_index};
-    };
-    const auto first_ready_compaction = std::stable_partition(
-        pending_log_compactions_.begin(), pending_log_compactions_.end(), is_awaiting_flush);
-    std::vector<LogCompaction> ready_compactions(first_ready_compaction,
-                                                 pending_log_compactions_.end());
-    pending_log_compactions_.erase(first_ready_compaction, pending_log_compactions_.end());
-    return ready_compactions;
   }
   // Replaces a group's data by a received snapshot.
   void switch_to_snapshot(SnapshotInstall& install);
@@ -569,8 +550,7 @@ class Store final : public Storage {
   StorageWorkQueue work_queue_;
 
   // Only the storage thread uses the members of this block.
-  // Raft log compactions wait here until RocksDB holds the effects of the entries to be deleted.
-  std::vector<LogCompaction> pending_log_compactions_;
+  PendingLogCompactions pending_log_compactions_;
   SteadyClock::time_point next_wakeup_at_ =
       SteadyClock::now() + WriteBehindFlusher::kIdleWakeInterval;
   // The RocksDB sequence number that waits to be written to the SyncedSequenceFile; 0: none.
@@ -805,7 +785,7 @@ inline void Store::reclaim_disk_space(const ReclaimCallback& done) {
 // ---- The storage thread -------------------------------------------------------------------------
 
 inline void Store::process_queued_work(WorkBatch& work) {
-  work.log_compactions = take_ready_log_compactions(std::move(work.log_compactions));
+  work.log_compactions = pending_log_compactions_.take_ready(std::move(work.log_compactions));
   if (!work.log_writes.empty() || !work.log_compactions.empty() || work.identity_to_write) {
     synced_sequence_to_write_ = write_log_batch(work) ? sync_wal_and_report_durable(work) : 0;
     if (!work.log_writes.empty())

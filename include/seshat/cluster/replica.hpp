@@ -37,9 +37,9 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/cluster/apply_pauses.hpp"
 #include "seshat/cluster/history.hpp"
 #include "seshat/cluster/raft_events.hpp"
+#include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
@@ -89,7 +89,7 @@ class Replica {
   // Calls waiter.on_read_allowed() as soon as this replica has applied all entries up to `index`. A
   // follower serves reads this way, after getting `index` from the leader.
   void notify_reader_when_applied(Index index, Waiter& waiter);
-  // Calls `callback` just before a write is applied (cluster/apply_pauses.hpp). The write was just
+  // Calls `callback` just before a write is applied (cluster/replica/apply_pauses.hpp). The write was just
   // proposed at `index`, or forwarded with `request_id`; the other number is 0.
   void pause_before(Index index, std::uint64_t request_id, std::uint64_t timeout_ms,
                     ApplyPauses::Callback callback) {

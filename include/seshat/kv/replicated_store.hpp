@@ -20,7 +20,7 @@
 
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cluster/apply_pauses.hpp"
+#include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/replica_progress.hpp"
 #include "seshat/format/records.hpp"

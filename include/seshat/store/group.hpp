@@ -272,7 +272,7 @@ inline std::optional<std::vector<Outcome>> StoreGroup::try_apply_in_memory(
   const std::shared_ptr<const DataGeneration> generation = applied_data.current_generation();
   StoreBatch batch(generation->write_behind_buffer(), generation->memory_only_view(), batch_changes,
                    kMaxInlineApplyReadBytes);
-  // Pauses (cluster/apply_pauses.hpp) make batches short. A few reads from Linux's file cache then
+  // Pauses (cluster/replica/apply_pauses.hpp) make batches short. A few reads from Linux's file cache then
   // cost less than a switch of threads.
   constexpr int kMaxFileCacheReads = 16;
   batch.allow_file_cache_reads(generation->nonblocking_view(), kMaxFileCacheReads);

@@ -185,6 +185,34 @@ class StorageWorkQueue {
   bool is_stopping_ = false;
 };
 
+// Log compactions that wait until RocksDB holds the effects of the entries that they delete. Only the
+// storage thread uses it.
+class PendingLogCompactions {
+ public:
+  using LogCompaction = StorageWorkQueue::LogCompaction;
+
+  [[nodiscard]] bool empty() const { return pending_.empty(); }
+  // Adds `new_compactions`, and then removes and returns all compactions that are ready.
+  [[nodiscard]] std::vector<LogCompaction> take_ready(std::vector<LogCompaction> new_compactions) {
+    for (LogCompaction& compaction : new_compactions) {
+      compaction.last_index =
+          std::min(compaction.last_index, Index{compaction.group->applied_index});
+      pending_.push_back(compaction);
+    }
+    const auto is_awaiting_flush = [](const LogCompaction& compaction) {
+      return compaction.last_index > Index{compaction.group->flushed_applied_index};
+    };
+    const auto first_ready =
+        std::stable_partition(pending_.begin(), pending_.end(), is_awaiting_flush);
+    std::vector<LogCompaction> ready(first_ready, pending_.end());
+    pending_.erase(first_ready, pending_.end());
+    return ready;
+  }
+
+ private:
+  std::vector<LogCompaction> pending_;
+};
+
 }  // namespace seshat
 
 #endif  // SESHAT_STORE_QUEUE_HPP

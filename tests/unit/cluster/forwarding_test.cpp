@@ -511,7 +511,8 @@ TEST_CASE("a follower pauses just before its own write, and gives up on one that
   Recorder waiter;
   for (int number = 0; number < 3; ++number) {
     const WriteOrigin origin = three.here().next_write_origin(kFirstDataGroup);
-    const std::string operation = codec::encode(Operation{.time_ms = 7, .arguments = {}, .origin = origin});
+    const std::string operation =
+        codec::encode(Operation{.time_ms = 7, .arguments = {}, .origin = origin});
     three.here().forward_write(kFirstDataGroup, operation, waiter, OperationType::kSet, true);
     if (number == 1) three.wire.pop_back();
     replica.pause_before({}, origin.request_id, kTimeoutMs, [&](auto time_ms, auto refusal) {

@@ -6,7 +6,7 @@
 //
 // GET must see entry 7, and must not see entry 8. If the second SET waited for it, each write would
 // need a sync of its own. So the SET is proposed at once, and the GET is deferred: the client's own
-// node pauses just before it applies entry 8 (cluster/apply_pauses.hpp). No other replica runs the
+// node pauses just before it applies entry 8 (cluster/replica/apply_pauses.hpp). No other replica runs the
 // read. A node without a replica defers nothing, so its writes wait.
 //
 //   at the pause   the read is cheap, and its client has room     it runs at once

@@ -41,35 +41,17 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/read_only_transaction.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/kv/script_calls.hpp"
 #include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/server/audit.hpp"
 #include "seshat/server/requests.hpp"
 #include "seshat/server/requests/read_rules.hpp"
 #include "seshat/server/requests/read_through_log.hpp"
+#include "seshat/server/requests/remote_read_messages.hpp"
+#include "seshat/server/requests/script_stats.hpp"
 #include "seshat/server/requests/waiting.hpp"
 
 namespace seshat {
-
-// A read that a node forwards to the shard's leader, because the node has no replica of the shard.
-struct RemoteRead {
-  std::string command_name;  // full name of the command
-  std::vector<std::string> args;
-  bool is_resp3 = false;
-  std::uint32_t database = 0;
-  Slot slot = 0;
-  // The keys that a script may use.
-  KeyScope scope;
-  std::string acl_rules;             // the user's ACL rules; set only for scripts
-  bool is_blocking_command = false;  // the command may block, like XREAD BLOCK
-  bool is_blocking_retry = false;    // this is a retry of a blocked read
-  // The version of the routing table with which the read was routed.
-  std::uint64_t routing_epoch = 0;
-  // Whether to report the keys that a script reads, for CLIENT TRACKING.
-  bool reports_read_keys = false;
-};
 
 // The reply of a script or transaction that was tried as a read, but needs a log entry.
 inline constexpr std::string_view kNeedsLogEntryReply = "-NEEDSLOG\r\n";
@@ -88,42 +70,6 @@ struct ReadOptions {
   std::uint64_t random_seed = 0;           // 0: that of the next ReadRequest
   std::uint64_t deferred_time_ms = 0;      // if not 0, the time at which the read happens
 };
-// The leader's answer to a RemoteRead. An empty `reply` means that a blocking read has found
-// nothing. `args` then holds the arguments for the next attempt.
-struct RemoteReply {
-  std::string reply;
-  std::vector<std::string> args;
-  // Commands and keys that a script used; see RemoteRead::reports_read_keys.
-  std::string script_call_report = {};
-};
-
-// Passes the commands that a script has called to the statistics, MONITOR and the audit log.
-// `call_report` comes from ScriptCallRecorder. `audited_session` is the client's session if the
-// script may write. Returns whether one of the commands writes.
-inline bool record_script_calls(ServerControl& server, std::string_view call_report,
-                                const Session* audited_session = nullptr) {
-  bool has_written = false;
-  const auto record_call_stats = [&](const ScriptCallRecorder::CommandCallStats& call_stats) {
-    if (call_stats.command == ScriptCallRecorder::kCrossSlotMarker)
-      ++server.stats.cross_slot_commands;
-    if (call_stats.command == ScriptCallRecorder::kCrossDatabaseMarker)
-      ++server.stats.cross_database_commands;
-    const Command* command = script_commands::commands_for_scripts(ClusterVersion::kNewest)
-                                 .find(split(call_stats.command, "|"));
-    if (command == nullptr) return;
-    has_written = has_written || command->is_write() || command->has_flag(kPublishes);
-    server.stats.record_nested_calls(command->name, call_stats.call_count,
-                                     call_stats.failure_count);
-    if (audited_session != nullptr && command->has_flag(kWrite) && is_audit_candidate(*command))
-      log_if_audited(server, *audited_session, audited_session->database, *command, {});
-  };
-  ScriptCallRecorder::parse_report(
-      call_report, record_call_stats, [&](std::uint32_t database, std::string_view arguments) {
-        if (server.monitor_feed.has_clients())
-          server.monitor_feed.record_script_call(server.unix_time_us(), database, arguments);
-      });
-  return has_written;
-}
 
 // Executes the reads of one connection.
 class ReadExecutor {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cluster/apply_pauses.hpp - the entries before which a replica stops applying for a moment.
+// seshat/cluster/replica/apply_pauses.hpp - the entries before which a replica stops applying for a moment.
 //
 //   committed:  7  8  9  10  11     apply 7 and 8 ──> callback ──> apply 9 to 11
 //                     ^ a pause
@@ -11,8 +11,8 @@
 //             deadline.
 // Bounds:     There is at most one pause for each write that this node has sent within a timeout.
 // Threads:    the owner of the replica makes every call. A callback may add pauses.
-#ifndef SESHAT_CLUSTER_APPLY_PAUSES_HPP
-#define SESHAT_CLUSTER_APPLY_PAUSES_HPP
+#ifndef SESHAT_CLUSTER_REPLICA_APPLY_PAUSES_HPP
+#define SESHAT_CLUSTER_REPLICA_APPLY_PAUSES_HPP
 
 #include <cstdint>
 #include <functional>
@@ -92,4 +92,4 @@ class ApplyPauses {
 
 }  // namespace seshat
 
-#endif  // SESHAT_CLUSTER_APPLY_PAUSES_HPP
+#endif  // SESHAT_CLUSTER_REPLICA_APPLY_PAUSES_HPP

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/script_source.hpp - proves from a script's source that the script can't write.
+// seshat/kv/commands/script_source.hpp - proves from a script's source that the script can't write.
 //
 //   return redis.call('GET', KEYS[1])        can't write
 //   return redis.call(ARGV[1], KEYS[1])      may write
@@ -10,8 +10,8 @@
 // in comments and strings. So it errs only towards "may write".
 //
 // Threads: any.
-#ifndef SESHAT_KV_SCRIPT_SOURCE_HPP
-#define SESHAT_KV_SCRIPT_SOURCE_HPP
+#ifndef SESHAT_KV_COMMANDS_SCRIPT_SOURCE_HPP
+#define SESHAT_KV_COMMANDS_SCRIPT_SOURCE_HPP
 
 #include <algorithm>
 #include <string_view>
@@ -75,4 +75,4 @@ inline bool is_harmless_use(std::string_view text, const CommandIndex& commands)
 
 }  // namespace seshat::script_commands
 
-#endif  // SESHAT_KV_SCRIPT_SOURCE_HPP
+#endif  // SESHAT_KV_COMMANDS_SCRIPT_SOURCE_HPP
