@@ -93,10 +93,16 @@ class Cluster(shards.Cluster):
             on_error.push(self)
             self.await_even_leaders()
             self.await_newest_version()
+            # Tests count log entries, and a new group's leader appends one by itself.
+            wait_until(self.have_groups_logged_their_members, "each group's members are in its log")
             for node in self.running():
                 self.await_service(node)
             on_error.pop_all()
         return self
+
+    def have_groups_logged_their_members(self):
+        indexes = [item for node in self.running() for item in info(node).items() if item[0].endswith("_configuration_index")]
+        return {name for name, _ in indexes} == {name for name, index in indexes if index}
 
     def await_service(self, node):
         """Waits until the node takes writes for all shards, and its replicas have caught up."""
