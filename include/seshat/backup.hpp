@@ -215,6 +215,7 @@ inline std::string format_info_block(const BackupInfo& info) {
   if (info.is_database_0_unsharded) append_field("keep-database-0", "yes", lines);
   if (info.has_separate_sql_file) append_field("sql", "yes", lines);
   if (info.has_databases_above_15) append_field("high-databases", "yes", lines);
+  if (!info.history.empty()) append_field("history", info.history, lines);
   for (const auto& [shard, index, term] : info.shard_log_positions) {
     append_field("shard",
                  std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
@@ -235,6 +236,7 @@ inline BackupInfo parse_info_block(std::string_view lines) {
   info.is_database_0_unsharded = find_field_value("keep-database-0", lines) == "yes";
   info.has_separate_sql_file = find_field_value("sql", lines) == "yes";
   info.has_databases_above_15 = find_field_value("high-databases", lines) == "yes";
+  info.history = find_field_value("history", lines);
   std::istringstream line_stream{std::string(lines)};
   for (std::string line; std::getline(line_stream, line);) {
     std::istringstream shard_fields{std::string(find_field_value("shard", line))};

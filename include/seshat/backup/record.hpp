@@ -110,6 +110,7 @@ struct BackupInfo {
   // Whether database 0 is kept in one shard although the cluster has several shards.
   bool is_database_0_unsharded = false;
   bool has_databases_above_15 = false;
+  std::string history = {};  // only in regular backups, since 2.0: see cluster/history.hpp
 
   friend bool operator==(const BackupInfo&, const BackupInfo&) = default;
 };

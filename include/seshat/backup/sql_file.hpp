@@ -63,6 +63,20 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
   return tar_member;
 }
 
+// Returns the contents of the file kWalOriginFileName, or "" unless `first_chunk` begins with it.
+[[nodiscard]] inline std::string_view find_wal_origin(std::string_view first_chunk) {
+  if (!first_chunk.starts_with(kWalOriginFileName) || first_chunk.size() < 1024) return {};
+  const std::string_view rest = first_chunk.substr(512);
+  return rest.substr(0, rest.find_first_not_of("0123456789ABCDEF/-, \n"));
+}
+// Adds `line` to the file kWalOriginFileName at the beginning of `first_chunk`.
+inline void append_to_wal_origin(std::string& first_chunk, const std::string& line) {
+  const std::string contents(find_wal_origin(first_chunk));
+  if (contents.empty()) return;
+  first_chunk.replace(0, encode_tar_member(kWalOriginFileName, contents).size(),
+                      encode_tar_member(kWalOriginFileName, contents + line + "\n"));
+}
+
 // Returns the fixed-size trailer of an SQL backup file. The trailer holds the file's checksum and
 // the time of the matching key-value backup (`kv_backup_info`).
 [[nodiscard]] inline std::string encode_sql_file_trailer(const BackupInfo& kv_backup_info,

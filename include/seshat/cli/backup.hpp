@@ -230,9 +230,11 @@ inline Result<void> copy_records_with_progress(NodeBackupReader& reader, backup:
 }
 
 // Writes one backup to `location` (a path, a URL, or "-" for stdout), and fills in `summary`.
-// Scheduled backups all use the same temporary file name, so unfinished files don't pile up.
+// Scheduled backups all use the same temporary file name, so unfinished files don't pile up. They
+// also have a `history` for their BackupInfo.
 inline CommandOutcome try_backup(const Options& options, const std::string& location,
-                                 std::ostream& err, BackupSummary& summary) {
+                                 std::ostream& err, BackupSummary& summary,
+                                 const std::string& history) {
   summary = {location, {}};
   if (location == "-" && ::isatty(STDOUT_FILENO) == 1)
     return {kBadUsage, "a backup is not text: redirect the output, or name a file"};
@@ -262,7 +264,7 @@ inline CommandOutcome try_backup(const Options& options, const std::string& loca
     err << "seshat: this backup has only the keys; for the SQL database, name a file that does not "
            "end in .rdb\n";
   } else if (has_sql && !options.omits_sql) {
-    SqlBackup sql_backup(options, writer);
+    SqlBackup sql_backup(options, writer, history);
     begin_outcome = begin_backup_with_sql(options, sql_backup, connection, err);
     if (begin_outcome.exit_code != kDone) return begin_outcome;
     summary.sql_size_bytes = sql_backup.copied_bytes();
@@ -275,7 +277,9 @@ inline CommandOutcome try_backup(const Options& options, const std::string& loca
       !users_requested)
     return make_refusal_outcome("the ACL users can't be copied: " + users_requested.error().text);
   NodeBackupReader reader(client, begin_outcome.reply, options);
-  writer.set_info(summary.info = reader.info());
+  summary.info = reader.info();
+  summary.info.history = history;
+  writer.set_info(summary.info);
   std::optional<backup::RdbWriter> rdb_writer;
   Result<void> result =
       is_rdb ? copy_records_with_progress(reader, rdb_writer.emplace(summary.info, write_to_file),
@@ -295,10 +299,11 @@ inline CommandOutcome try_backup(const Options& options, const std::string& loca
 // Calls try_backup(), and repeats an upload that has stored nothing. rclone repeats most requests
 // itself, but not all of those to Google Cloud Storage.
 inline CommandOutcome make_backup(const Options& options, const std::string& location,
-                                  std::ostream& err, BackupSummary& summary) {
+                                  std::ostream& err, BackupSummary& summary,
+                                  const std::string& history = {}) {
   constexpr int kMaxUploads = 3;
   for (int attempt = 1;; ++attempt) {
-    CommandOutcome outcome = try_backup(options, location, err, summary);
+    CommandOutcome outcome = try_backup(options, location, err, summary, history);
     if (!summary.has_output_failed || !backup::is_url(location) || attempt == kMaxUploads)
       return outcome;
     const auto stored = backup::list_folder(location.substr(0, location.rfind('/')));

@@ -7,8 +7,13 @@
 // suffix determines when the next backup is due. So the schedule survives a restart, and several
 // machines can share a folder.
 //
+// A copy of a cluster has the same id, and so has a cluster that was set back. So each backup
+// stores a HistorySummary. A cluster that lacks the history of the newest backup begins a series of
+// its own, whose suffix ends with the Unix time of that split: -6b1f03aa-1801360800.
+//
 // Guarantees: A backup is deleted only when enough newer backups with the same suffix are complete.
 //             So if an empty cluster replaces a lost one, the lost cluster's backups are kept.
+//             Backups from before a split are kept while both series exist.
 // Threads:    every function blocks its caller.
 #ifndef SESHAT_CLI_BACKUP_SCHEDULE_HPP
 #define SESHAT_CLI_BACKUP_SCHEDULE_HPP
@@ -19,6 +24,7 @@
 #include <thread>
 
 #include "seshat/cli/backup.hpp"
+#include "seshat/cluster/history.hpp"
 #include "seshat/sql/postgres/restored_database.hpp"
 
 namespace seshat::cli {
@@ -118,6 +124,21 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   return Error{error_text};
 }
 
+// Returns the history that the backup at `location` has stored. It is empty if the backup has none,
+// or can't be read. Reads only the beginning of the file.
+inline HistorySummary read_backup_history(const std::string& location) {
+  Result<backup::InputFile> file = backup::InputFile::open(location);
+  if (!file) return {};
+  HistorySummary history;
+  const auto reader = backup::Reader::open(
+      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
+        const auto lines = split(backup::find_wal_origin(first_chunk), "\n");
+        if (lines.size() >= 2) history = HistorySummary::parse(lines[1]);
+        return Result<void>(Error{"the rest is not needed"});
+      });
+  return reader ? HistorySummary::parse((*reader)->info().history) : history;
+}
+
 // Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.
 // WAL that other clusters wrote to the same archive is kept.
 inline Result<void> prune_wal_archive(const std::string& archive_dir,
@@ -127,8 +148,7 @@ inline Result<void> prune_wal_archive(const std::string& archive_dir,
   std::optional<postgres::BackupWalOrigin> wal_origin;
   (void)backup::Reader::open(
       std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
-        if (first_chunk.starts_with(backup::kWalOriginFileName) && first_chunk.size() > 512)
-          wal_origin = postgres::BackupWalOrigin::parse(first_chunk.substr(512));
+        wal_origin = postgres::BackupWalOrigin::parse(backup::find_wal_origin(first_chunk));
         return Result<void>(Error{"the rest is not needed"});
       });
   if (!wal_origin) return {};
@@ -217,8 +237,8 @@ class BackupScheduler {
                                   err_);
   }
 
-  // Fetches the cluster's id and node addresses, and sets `cluster_suffix_`. If the ACL user is not
-  // allowed to run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
+  // Fetches the cluster's id, history and node addresses, and sets `cluster_suffix_`. If the ACL
+  // user is not allowed to run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
   [[nodiscard]] detail::CommandOutcome discover_cluster() {
     std::unique_ptr<Client> client;
     detail::CommandOutcome outcome = detail::connect(options_, client);
@@ -228,6 +248,11 @@ class BackupScheduler {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }
+    // A node of 1.2 replies with an error. Its history is then unknown, and continues any other.
+    const auto history =
+        client->call({"SESHAT.BACKUP", "HISTORY"}, detail::deadline_after_ms(10'000));
+    if (!history) return {kNotReachable, history.error().text};
+    history_ = HistorySummary::parse(history->kind == resp::Kind::kError ? "" : history->text);
     std::string cluster_id = detail::fetch_info_field(*client, "raft", "raft_cluster_id");
     if (cluster_id.empty()) {
       outcome = detail::call_with_retries(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
@@ -245,9 +270,8 @@ class BackupScheduler {
       return detail::report_failure(options_, discovery_outcome, out_, err_);
     auto file_names = backup::list_folder(folder_);
     if (!file_names) return report_failure(file_names.error().text);
-    cluster_backup_names_ = file_names_in_folder_ = *std::move(file_names);
-    std::erase_if(cluster_backup_names_,
-                  [this](const std::string& name) { return !is_backup_of_this_cluster(name); });
+    file_names_in_folder_ = *std::move(file_names);
+    choose_series();
     if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
       if (options_.runs_once && !options_.prints_json)
         out_ << "no backup is due; the newest is "
@@ -255,10 +279,51 @@ class BackupScheduler {
       return kDone;
     }
     const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
-    const detail::CommandOutcome outcome =
-        detail::make_backup(options_, backup::join_path(folder_, name), err_, summary);
+    if (last_split_secs_) err_ << "seshat: " << describe_split() << "\n";
+    const detail::CommandOutcome outcome = detail::make_backup(
+        options_, backup::join_path(folder_, name), err_, summary, history_.shortened().to_text());
     if (outcome.exit_code == kDone) cluster_backup_names_.push_back(name);
     return detail::report_backup_result(options_, outcome, summary, out_, err_);
+  }
+
+  // Returns this cluster's backups by the Unix time at which their series has split off; 0: never.
+  [[nodiscard]] std::map<std::uint64_t, std::vector<std::string>> list_series() const {
+    std::map<std::uint64_t, std::vector<std::string>> series;
+    for (const std::string& name : file_names_in_folder_) {
+      const std::string suffix = detail::read_backup_cluster_suffix(folder_, name).value_or("");
+      if (suffix == cluster_suffix_) series[0].push_back(name);
+      if (!suffix.starts_with(cluster_suffix_ + "-")) continue;
+      if (const auto secs = parse_number<std::uint32_t>(suffix.substr(cluster_suffix_.size() + 1)))
+        series[*secs].push_back(name);
+    }
+    return series;
+  }
+  // Chooses the oldest series that this cluster continues, or else a new one. Completes
+  // `cluster_suffix_`, and sets `cluster_backup_names_` and `last_split_secs_`.
+  void choose_series() {
+    auto series = list_series();
+    const auto own = std::ranges::find_if(series, [this](const auto& entry) {
+      const std::string newest =
+          detail::sorted_in_deletion_order(entry.second, Clock::now()).back();
+      if (std::exchange(last_read_backup_, newest) != newest)
+        last_read_history_ = detail::read_backup_history(backup::join_path(folder_, newest));
+      return history_.may_continue(last_read_history_);
+    });
+    std::uint64_t split_secs = own == series.end() ? 0 : own->first;
+    if (own == series.end() && !series.empty())
+      split_secs =
+          std::max<std::uint64_t>(Clock::to_time_t(Clock::now()), series.rbegin()->first + 1);
+    if (split_secs != 0) cluster_suffix_ += "-" + std::to_string(split_secs);
+    cluster_backup_names_ = series[split_secs];
+    last_split_secs_ = series.size() > 1 ? std::optional(series.rbegin()->first) : std::nullopt;
+  }
+  [[nodiscard]] std::string describe_split() const {
+    return folder_ +
+           " also has backups of a copy of this cluster, or from before it was set back. "
+           "Its own end with " +
+           cluster_suffix_ +
+           ".backup. Stop the copy, or run seshat fork on "
+           "it, and delete the backups that you don't need";
   }
 
   // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
@@ -278,6 +343,10 @@ class BackupScheduler {
     const std::string oldest_kept_backup =
         *std::min_element(kept_backups_begin, backups_to_delete.end());
     backups_to_delete.erase(kept_backups_begin, backups_to_delete.end());
+    // The other series may be the original's, and its older backups are then in this one.
+    std::erase_if(backups_to_delete, [this](const std::string& name) {
+      return last_split_secs_ && detail::parse_backup_time_us(name) < *last_split_secs_ * 1'000'000;
+    });
     const std::string abandoned_upload_cutoff_name =
         detail::backup_file_name(Clock::now() - std::chrono::hours(24));
     for (const std::string& name : file_names_in_folder_) {
@@ -298,6 +367,7 @@ class BackupScheduler {
     }
     if (options_.sql_config.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
       return {};
+    if (last_split_secs_) return Error{"no WAL is deleted, because " + describe_split()};
     Result<void> pruned = detail::prune_wal_archive(options_.sql_config.archive_dir,
                                                     backup::join_path(folder_, oldest_kept_backup));
     if (pruned) wal_pruned_up_to_backup_ = oldest_kept_backup;
@@ -314,6 +384,10 @@ class BackupScheduler {
   // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string> file_names_in_folder_;
   std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
+  HistorySummary history_;                         // of the node that is being tried
+  std::string last_read_backup_;                   // the file from which `last_read_history_` comes
+  HistorySummary last_read_history_;
+  std::optional<std::uint64_t> last_split_secs_;  // set if the cluster has several series
   // Archived PostgreSQL WAL older than the backup with this name has already been deleted.
   std::string wal_pruned_up_to_backup_;
 };

@@ -24,6 +24,7 @@
 #include <utility>
 
 #include "seshat/backup.hpp"
+#include "seshat/backup/sql_file.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
 
@@ -32,7 +33,10 @@ namespace seshat::cli {
 // Copies the SQL database into a backup file, for `seshat backup`.
 class SqlBackup {
  public:
-  SqlBackup(const Options& options, backup::Writer& writer) : options_(options), writer_(writer) {}
+  // `history` is BackupInfo::history. It becomes the second line of the first file, because the
+  // BackupInfo follows only after the whole database.
+  SqlBackup(const Options& options, backup::Writer& writer, std::string history)
+      : options_(options), writer_(writer), history_(std::move(history)) {}
 
   // Copies PostgreSQL's base backup and the WAL so far. Then pauses the outbox, so that the caller
   // can begin a consistent backup of the keys.
@@ -71,9 +75,10 @@ class SqlBackup {
   // Copies SQL backup data from the node to `writer_`, until the node has no more for now.
   [[nodiscard]] Result<void> copy_available_bytes() {
     for (;;) {
-      const Result<std::string> bytes = send_backup_command("READ");
+      Result<std::string> bytes = send_backup_command("READ");
       if (!bytes) return bytes.error();
       if (bytes->empty()) return {};
+      if (copied_bytes_ == 0 && !history_.empty()) backup::append_to_wal_origin(*bytes, history_);
       copied_bytes_ += bytes->size();
       if (Result<void> write_result = writer_.add_sql_chunk(*bytes); !write_result)
         return write_result;
@@ -82,6 +87,7 @@ class SqlBackup {
 
   const Options& options_;
   backup::Writer& writer_;
+  const std::string history_;
   std::unique_ptr<Client> client_;
   std::string backup_id_;
   std::uint64_t copied_bytes_ = 0;

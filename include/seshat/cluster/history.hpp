@@ -19,11 +19,14 @@
 
 #include <algorithm>
 #include <cstddef>
+#include <cstdint>
+#include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
 
 #include "seshat/base/hash.hpp"
+#include "seshat/base/text.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"
 
@@ -101,6 +104,88 @@ inline bool TermHistory::conflicts_with(raft::Position own_commit, const GroupSt
   return contradicts_peer(own_commit) || std::ranges::any_of(starts_, [&](const TermStart& start) {
            return contradicts_peer({start.term, start.index}) || is_term_reused(start, peer_start);
          });
+}
+
+// A node's committed history as a line of text:
+//
+//   0,1,4,12,4,11,977 1,1,4,13001,3,7,4211,4,90,8143
+//
+// Each word describes a group: its id, 1 if the node is its current leader, the term and the index
+// of the last committed entry, and then the term, index and hash of each TermStart. A regular
+// backup stores such a summary. A later one shows whether a node has the entries of that backup, or
+// is a copy that lacks them (cli/backup_schedule.hpp).
+struct HistorySummary {
+  struct Group {
+    GroupId id;
+    bool is_current_leader = false;  // so no later entry is committed anywhere
+    raft::Position commit;
+    std::vector<TermStart> term_starts = {};  // oldest first
+  };
+  std::vector<Group> groups;
+
+  // Parses the result of to_text(). Skips words that it does not understand.
+  [[nodiscard]] static HistorySummary parse(std::string_view text);
+  [[nodiscard]] std::string to_text() const;
+  // Returns a copy with only the last term of each group, which is enough for `earlier` below.
+  [[nodiscard]] HistorySummary shortened() const {
+    HistorySummary copy = *this;
+    for (Group& group : copy.groups) {
+      if (!group.term_starts.empty()) group.term_starts = {TermStart(group.term_starts.back())};
+    }
+    return copy;
+  }
+  // Returns false if this history provably lacks an entry that `earlier` has committed.
+  [[nodiscard]] bool may_continue(const HistorySummary& earlier) const;
+};
+
+inline HistorySummary HistorySummary::parse(std::string_view text) {
+  HistorySummary summary;
+  for (const std::string_view word : split(text, " ")) {
+    std::vector<std::uint64_t> numbers;
+    const std::vector<std::string_view> fields = split(word, ",");
+    for (const std::string_view field : fields) {
+      if (const auto number = parse_number<std::uint64_t>(field)) numbers.push_back(*number);
+    }
+    if (numbers.size() != fields.size() || numbers.size() < 4 || numbers.size() % 3 != 1) continue;
+    Group group{GroupId{numbers[0]}, numbers[1] != 0, {Term{numbers[2]}, Index{numbers[3]}}};
+    for (std::size_t i = 4; i < numbers.size(); i += 3)
+      group.term_starts.push_back(
+          {group.id, Term{numbers[i]}, Index{numbers[i + 1]}, numbers[i + 2]});
+    summary.groups.push_back(std::move(group));
+  }
+  return summary;
+}
+
+inline std::string HistorySummary::to_text() const {
+  std::string text;
+  const auto append = [&](std::uint64_t number) { text += "," + std::to_string(number); };
+  for (const Group& group : groups) {
+    text += (text.empty() ? "" : " ") + std::to_string(group.id.value);
+    append(group.is_current_leader ? 1 : 0);
+    append(group.commit.term.value);
+    append(group.commit.index.value);
+    for (const TermStart& start : group.term_starts) {
+      append(start.term.value);
+      append(start.index.value);
+      append(start.next_entry_hash);
+    }
+  }
+  return text;
+}
+
+inline bool HistorySummary::may_continue(const HistorySummary& earlier) const {
+  return std::ranges::none_of(earlier.groups, [this](const Group& then) {
+    const auto now = std::ranges::find(groups, then.id, &Group::id);
+    if (now == groups.end()) return false;
+    if (now->is_current_leader && now->commit < then.commit) return true;
+    GroupStatus status;
+    status.commit_term = then.commit.term;
+    status.commit_index = then.commit.index;
+    if (!then.term_starts.empty()) status.term_start = then.term_starts.back();
+    TermHistory history(then.id);
+    history.restore(now->term_starts);
+    return history.conflicts_with(now->commit, status);
+  });
 }
 
 }  // namespace seshat

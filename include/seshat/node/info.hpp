@@ -16,6 +16,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/forwarding.hpp"
+#include "seshat/cluster/history.hpp"
 #include "seshat/cluster/history_guard.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/config/keys.hpp"
@@ -233,6 +234,15 @@ inline void append_raft_section(std::string& out, const NodeComponents& node) {
 inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
   const auto& membership_record = node.local_member.membership().record();
   return membership_record ? membership_record->last_backup_at_ms / 1000 : 0;
+}
+
+[[nodiscard]] inline HistorySummary summarize_history(const NodeComponents& node) {
+  HistorySummary summary;
+  for (const auto& [id, replica] : node.groups.replicas()) {
+    summary.groups.push_back({id, replica->raft().is_leader() && replica->raft().is_current(),
+                              replica->commit_position(), replica->history().starts()});
+  }
+  return summary;
 }
 
 inline void append_persistence_section(std::string& out, const NodeComponents& node) {
@@ -503,6 +513,7 @@ class LiveNodeStatusView final : public NodeStatusView {
     if (section == "replication") return append_replication_section(out, components_);
     if (section == "persistence") return append_persistence_section(out, components_);
     if (section == "keyspace") return append_keyspace_section(out, components_);
+    if (section == "history") out += summarize_history(components_).to_text();
   }
   // Returns whether this node is the cluster's only member and has yet to elect itself in some
   // group. The SQL group is ignored.

@@ -56,6 +56,7 @@ class ClusterMetadataWriter {
     if (!next_record)
       next_record = environment_.change_coordinator.next_membership_record(next_timestamp_ms());
     if (!next_record) next_record = record_with_sql_bootstrap_node();
+    if (!next_record) next_record = record_that_stamps_term();
     if (!next_record) return propose_shard_map_if_changed();
     propose_record(OperationType::kSetMembership, codec::encode(*next_record));
   }
@@ -126,6 +127,20 @@ class ClusterMetadataWriter {
       if (is_bootstrap_node && member_info.state != MemberState::kRemoved) return std::nullopt;
     }
     next_record.sql_bootstrap_node_incarnation = membership_.self().incarnation;
+    ++next_record.membership_version;
+    return next_record;
+  }
+  // Returns the unchanged record once after each start of a single node with SQL. The time in that
+  // entry tells the node from its copies (cluster/history.hpp). Its WAL does not, because
+  // all of them continue one timeline with the same bytes.
+  [[nodiscard]] std::optional<ClusterMembership> record_that_stamps_term() const {
+    Replica& replica = environment_.system_replica;
+    const std::vector<TermStart>& starts = replica.history().starts();
+    if (sql_replica_ == nullptr || starts.empty() ||
+        starts.back().index != replica.raft().last_applied() || !membership_.record() ||
+        membership_.member_addrs().size() != 1)
+      return std::nullopt;
+    ClusterMembership next_record = *membership_.record();
     ++next_record.membership_version;
     return next_record;
   }

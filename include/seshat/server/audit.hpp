@@ -55,7 +55,7 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
        "config|set", "seshat.sql", "seshat.backup", "sync"});
   // Subcommands of SESHAT.SQL and SESHAT.BACKUP that are not logged.
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
-                                                "read",   "done",  "end"};
+                                                "read",   "done",  "end", "history"};
   const std::string_view name = command.name;
   if (server.client_event_logger == nullptr ||
       (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))

@@ -170,6 +170,7 @@ class ServerControl {
 
   // ---- This node
   // Appends "key:value\r\n" lines of a section of INFO; `section` is one of kInfoSections.
+  // The section "history", which INFO does not offer, is a HistorySummary (cluster/history.hpp).
   virtual void append_info(std::string_view section, std::string& out) const = 0;
   [[nodiscard]] virtual std::uint64_t now_ms() const = 0;
   [[nodiscard]] virtual std::uint64_t now_us() const = 0;        // monotonic, to measure durations

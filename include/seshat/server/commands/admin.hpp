@@ -444,11 +444,16 @@ inline std::optional<BackupSubcommand> parse_backup_subcommand(Args args) {
   return std::nullopt;
 }
 
-// Replies with a syntax error to an unknown subcommand of SESHAT.BACKUP. Valid subcommands never
-// reach this function, because RequestExecutor runs them.
-inline void reply_backup_syntax_error(const LocalCall& call) {
+// Replies to SESHAT.BACKUP HISTORY with a HistorySummary (cluster/history.hpp), and to an unknown
+// subcommand with an error. RequestExecutor runs the other subcommands.
+inline void reply_backup_history(const LocalCall& call) {
+  if (equals_ignoring_case(call.args[1], "history")) {
+    std::string summary;
+    call.server.append_info("history", summary);
+    return call.reply().bulk(summary);
+  }
   call.reply().error("ERR syntax error at " + quote_for_error(call.args[1]) +
-                     ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END");
+                     ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END | HISTORY");
 }
 
 // Writes a backup's metadata as a RESP map.
@@ -584,11 +589,11 @@ inline constexpr auto kTraceSubcommands = std::to_array<Command>({
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
 inline constexpr auto kCommands = std::to_array<Command>({
-    {.name = "seshat.backup", .local = &reply_backup_syntax_error, .arity = 2,
+    {.name = "seshat.backup", .local = &reply_backup_history, .arity = 2,
      .flags = kClusterAdminFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(N) where N is the number of keys, for all calls together",
      .summary = "Reads all keys as they were at one moment, in several steps",
-     .syntax = "(step: BEGIN | USERS | READ | DONE | END)", .kind = CommandKind::kBackup},
+     .syntax = "(step: BEGIN | USERS | READ | DONE | END | HISTORY)", .kind = CommandKind::kBackup},
     {.name = "seshat.compact", .admin = &parse_compact, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
