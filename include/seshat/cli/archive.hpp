@@ -74,7 +74,10 @@ inline void check_wal_history(const std::string& history_dir,
                                      std::to_string(node_folders->size()) +
                                      (node_folders->size() == 1 ? " folder\n" : " folders\n");
     const auto was_set_back = [](const std::string& folder) {
-      return ::access((folder + "/set-back").c_str(), F_OK) == 0;
+      const std::string refused_at = postgres::read_small_archive_file(folder + "/refused");
+      return refused_at.empty()
+                 ? ::access((folder + "/set-back").c_str(), F_OK) == 0
+                 : refused_at == postgres::read_small_archive_file(folder + "/next-piece");
     };
     if (std::ranges::any_of(*node_folders, was_set_back))
       report.problems.push_back(history_dir +

@@ -5,7 +5,7 @@
 //   DIR/<history>/node-2/next-piece                 number of the first WalPiece not yet synced
 //   DIR/<history>/node-2/end                        timeline and position where the synced WAL ends
 //   DIR/<history>/node-2/last-piece                 number and checksum of the last synced piece
-//   DIR/<history>/node-2/set-back                   exists if the cluster has abandoned this WAL
+//   DIR/<history>/node-2/refused                    what next-piece was when a writer was refused
 //
 // DIR is sql.archive_dir. Each restore or recovery begins a new <history> folder, which is named by
 // sql::RaftGroupView::database_history_id().
@@ -14,6 +14,9 @@
 // failover leaves no gap, and the archive never contains WAL that a failover has undone. If a node
 // misses some WAL, its files have zeros there. archived_wal.hpp fills such gaps from other nodes'
 // folders.
+//
+// A folder takes WAL only from a writer whose log contains the folder's last piece. So a copy of a
+// node can't write into the folder of its original, and does not disturb the original either.
 //
 // Threads: one thread calls archive_new_wal(), which blocks on the disk. Any may call the rest.
 #ifndef SESHAT_SQL_POSTGRES_ARCHIVE_HPP
@@ -85,24 +88,35 @@ class WalArchiver {
     return std::to_string(piece.number) + " " +
            std::to_string(crc64(piece.bytes) ^ piece.timeline_random_id);
   }
-  // Fails if `folder`, which ends before `next_piece`, has WAL that is not the cluster's.
+  // Returns whether `folder`, which ends before `next_piece`, has WAL that is not this cluster's.
+  [[nodiscard]] Result<bool> has_other_history(const Directory& folder, std::uint64_t next_piece,
+                                               const sql::RaftGroupView& view) {
+    const std::string stored = folder.read_file_or_empty("last-piece");  // may be old or missing
+    if (next_piece == 0 || (next_piece == next_piece_to_archive_ && stored == last_fingerprint_))
+      return false;
+    if (view.is_caught_up_leader && next_piece > view.wal_metadata.next_piece_number) return true;
+    // After a gap, there is nothing to compare. 1.2 names its mark of a refusal "set-back".
+    if (next_piece < view.wal_metadata.first_piece_number)
+      return folder.contains("refused") || folder.contains("set-back");
+    if (stored.empty()) return false;
+    const auto pieces = group_.read_wal(parse_uint_or_zero(stored.substr(0, stored.find(' '))));
+    if (!pieces) return pieces.error();
+    return !pieces->empty() && stored != fingerprint_of(pieces->front());
+  }
+  // Fails unless this node continues the history in `folder`. Marks the folder only once, so that
+  // `seshat archive` can tell whether another writer has continued it since.
   [[nodiscard]] Result<void> check_history(const Directory& folder, std::uint64_t next_piece,
                                            const sql::RaftGroupView& view) {
-    bool was_set_back = folder.contains("set-back");
-    if (!was_set_back && next_piece != 0 && next_piece != next_piece_to_archive_) {
-      const auto pieces = group_.read_wal(next_piece - 1);
-      if (!pieces) return pieces.error();
-      const std::string stored = folder.read_file_or_empty("last-piece");  // may be old or missing
-      was_set_back = pieces->empty() ? view.is_caught_up_leader &&
-                                           next_piece > view.wal_metadata.next_piece_number
-                                     : stored.starts_with(std::to_string(next_piece - 1) + " ") &&
-                                           stored != fingerprint_of(pieces->front());
-    }
-    if (!was_set_back) return {};
-    (void)folder.open_file("set-back", O_WRONLY | O_CREAT);
+    const Result<bool> is_refused = has_other_history(folder, next_piece, view);
+    if (!is_refused) return is_refused.error();
+    has_marked_refusal_ =
+        *is_refused &&
+        (has_marked_refusal_ || bool(folder.write_file_atomically(
+                                    "refused", std::to_string(next_piece), Directory::Sync::kYes)));
+    if (!*is_refused) return {};
     return Error{
-        "the data directories were set back, and the archive has WAL from after that point. Move "
-        "its folder " +
+        "it has WAL that this node lacks. If this node is a copy, stop it, and run seshat fork. If "
+        "the data directories were set back, move the folder " +
         view.database_history_id() + " out of the archive, and then make a backup"};
   }
 
@@ -145,6 +159,7 @@ class WalArchiver {
       result = folder->write_file_atomically("end", end_position_text, Directory::Sync::kNo);
     if (result && !fingerprint.empty())
       result = folder->write_file_atomically("last-piece", fingerprint, Directory::Sync::kNo);
+    if (result && !fingerprint.empty()) last_fingerprint_ = fingerprint;
     if (result) next_piece_to_archive_ = next_piece;
     if (result && has_gap) {
       ++wal_gap_count_;
@@ -159,6 +174,8 @@ class WalArchiver {
   sql::RaftGroup& group_;
   const Logger logger_;
   std::atomic<std::uint64_t> next_piece_to_archive_;
+  std::string last_fingerprint_;  // what this process has last written to the file "last-piece"
+  bool has_marked_refusal_ = false;
   const BootClock clock_{};
   std::atomic<std::uint64_t> lagging_since_ms_{0};  // 0 if all WAL is archived
   std::atomic<std::uint64_t> wal_gap_count_{0};
