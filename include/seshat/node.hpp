@@ -182,7 +182,6 @@ class Node final : public LocalNode, private LeadershipObserver {
         callbacks_(std::move(callbacks)) {}
 
   [[nodiscard]] Result<void> initialize();
-  [[nodiscard]] Result<void> check_own_ip();
   [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
@@ -330,8 +329,8 @@ inline Result<void> Node::initialize() {
     logger_.info("holds the cluster's version back, because cluster.auto_upgrade is false",
                  {{"version", cluster_version_to_string(logged_cluster_version_)}});
   }
-  if (Result<void> resolved = cluster_member_.resolve_origin(); !resolved) return resolved;
-  if (Result<void> checked = check_own_ip(); !checked) return checked;
+  if (Result<void> resolved = cluster_member_.resolve_origin(environment_.find_own_ip); !resolved)
+    return resolved;
   if (const NodeEnvironment::OpenNetworkFunction open_peer_port =
           std::exchange(environment_.open_network, {})) {
     auto network = open_peer_port({cluster_member_.id(), cluster_member_.peer_dial_addrs(),
@@ -351,33 +350,6 @@ inline Result<void> Node::initialize() {
   client_store_.start();
   storage_->start(inbox_);
   return {};
-}
-
-// Returns an error if this node has a new IP address to which its name does not lead, as on a clone.
-// It first waits a minute, because DNS may be slow to learn the new address.
-inline Result<void> Node::check_own_ip() {
-  if (!environment_.find_own_ip) return {};
-  NodeIdentity identity = storage_->identity();
-  const std::uint64_t deadline_ms = clock_.now_ms() + 60'000;
-  const auto look_up = [&]() -> Result<std::string> {
-    Result<std::string> ip = environment_.find_own_ip(identity.addr, identity.own_ip);
-    if (!ip || !ip->empty()) return ip;
-    // A name may vanish while its original is down. Only a node without peers needs no answer.
-    if (identity.own_ip.empty() || cluster_member_.peer_dial_addrs().empty())
-      return identity.own_ip;
-    return Error{"this node has a new IP address, and DNS does not know its name, " +
-                 identity.addr + ". It can start when DNS or /etc/hosts has the new address"};
-  };
-  Result<std::string> ip = look_up();
-  if (!ip)
-    logger_.warn("waits for DNS", {{"reason", ip.error().text + ". " + std::string(kCopyAdvice)}});
-  while (!ip && clock_.now_ms() < deadline_ms) {
-    std::this_thread::sleep_for(std::chrono::milliseconds(500));
-    ip = look_up();
-  }
-  if (!ip) return Error{ip.error().text + ". " + std::string(kCopyAdvice)};
-  identity.own_ip = *ip;
-  return storage_->record_identity(identity);
 }
 
 inline std::unique_ptr<SqlGroup> Node::make_sql_group() {

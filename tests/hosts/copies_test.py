@@ -62,27 +62,24 @@ def test_copies_start_only_as_a_cluster_of_their_own(network):
     assert not any("refused a peer" in node.server.log.read_text() for node in originals)
 
 
-@pytest.mark.parametrize("gives_up", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network, gives_up):
-    original = await_formed(start_three(network))[2]
+def test_a_clone_with_the_same_settings_does_not_replace_an_original_that_is_down(network):
+    *others, original = await_formed(start_three(network))
     clone = copy_of(original, FOUNDERS)
     original.server.kill()
     assert clone.start().logs(f"leads to another machine ({original.host.ip})") and clone.logs("seshat fork")
-    if gives_up:
-        assert clone.server.process.wait(90) == 1
-        clone.start()
-    assert "peer is up" not in clone.server.log.read_text()
+    assert all(node.logs("does not answer at kv-3.test:7379") for node in (clone, *others)) and not clone.is_ready()
     network.dns.names[original.host.name] = clone.host.ip  # now it is the same node with a new IP address
     await_ready([clone])
 
 
 def test_a_clone_stays_out_while_the_name_of_its_original_has_vanished(network):
     """Kubernetes removes the name of a pod that is down."""
-    original = await_formed(start_three(network))[2]
+    *others, original = await_formed(start_three(network))
     clone = copy_of(original, FOUNDERS)
     original.server.kill()
     del network.dns.names[original.host.name]
-    assert clone.start().logs("DNS does not know its name") and "peer is up" not in clone.server.log.read_text()
+    assert clone.start().logs("DNS does not know its name")
+    assert all(node.logs("does not answer at kv-3.test:7379") for node in (clone, *others)) and not clone.is_ready()
     network.dns.names[original.host.name] = clone.host.ip
     await_ready([clone])
 
@@ -126,6 +123,76 @@ def test_a_node_that_has_lost_power_returns_at_a_new_ip_address(network):
     await_ready([third.start()])
     second.server.stop(signal.SIGTERM)
     assert first.client().set("key", 1)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_an_old_line_in_etc_hosts_stops_no_node(network, size):
+    node = await_formed(start_three(network) if size == 3 else [Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])[0]
+    node.server.stop(signal.SIGTERM)
+    node.host.unplug()
+    old_lines, node.host = (node.host.folder / "hosts").read_text(), Host(network, node.host.name)
+    (node.host.folder / "hosts").write_text(old_lines)
+    assert await_ready([node.start()])[0].client().set("key", 1)
+
+
+@pytest.mark.parametrize("is_founder", [True, False])
+def test_a_member_keeps_its_name_when_the_setting_is_removed(network, is_founder):
+    first, _, node = await_formed(start_three(network))
+    if not is_founder:
+        [node] = await_ready([Node(network, 4, "--join=kv-1.test:7379", "--advertise-addr=kv-4.test:7379").start()])
+    node.server.stop(signal.SIGTERM)
+    node.flags = []
+    await_ready([node.start("sh", "-c", 'hostname machine; exec "$@"', "sh")])
+    assert node.logs("keeps its address") and f"kv-{node.id}.test:7379" in first.seshat("members").stdout
+
+
+def container(network, name, previous=None):
+    """Returns node 2 under a host name that no setting gives. `previous`: the node whose volume it gets."""
+    node = Node(network, 2, "--join=kv-1.test:7379", name=name)
+    node.data = previous.data if previous else node.data
+    return node
+
+
+def test_a_container_with_a_random_host_name_restarts_without_a_command(network):
+    [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    [node] = await_ready([container(network, "3f2a").start()])
+    for name, how in ("9c1b", signal.SIGTERM), ("77de", signal.SIGKILL):
+        write_bulk(first, 50)
+        node.server.stop(how)
+        node.host.unplug()
+        [node] = await_ready([container(network, name, node).start()])
+        assert eventually(lambda name=name: f"{name}:7379" in first.seshat("members").stdout, 30, 0.1)
+
+
+def stopped_after_a_copy(network, leader, node, *flags):
+    """Returns a copy that lacks the last writes of the stopped node."""
+    copy = copy_of(node, *flags, name="staging")
+    write_bulk(leader, 50)
+    assert eventually(lambda: node.of_groups("commit_index") == leader.of_groups("commit_index"))
+    node.server.stop(signal.SIGTERM)  # it sends a last status
+    return copy
+
+
+def test_an_old_copy_under_another_host_name_does_not_replace_a_container(network):
+    [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    [node] = await_ready([container(network, "3f2a").start()])
+    copy = stopped_after_a_copy(network, first, node, *node.flags)
+    assert copy.start().logs("has an old copy of the data") and not copy.is_ready()
+    await_ready([first, node.start()])
+    assert copy.server.process.wait(30) == 1
+
+
+def test_relocate_does_not_let_an_old_copy_replace_a_member_that_restarts(network):
+    leader, follower, other = leader_first(await_formed(start_three(network)))
+    copy = stopped_after_a_copy(network, leader, follower, "--advertise-addr=staging:7379")
+    other.server.kill()  # it forgets how far the member's log went, and accepts the copy at first
+    other.start()
+    assert eventually(lambda: other.host.run("curl", "-f", "localhost:9090/health").returncode == 0, 30, 0.1)
+    offline(copy, "relocate", "--yes").check_returncode()
+    network.set_links([copy.host], [leader.host], round_trip_ms=200)
+    assert all(node.logs("has an old copy of the data") for node in (copy.start(), leader, other)) and not copy.is_ready()
+    await_ready([leader, other, follower.start()])
+    assert "staging" not in leader.seshat("members").stdout
 
 
 def test_a_node_moves_with_one_command_and_its_old_directory_stays_out(network):

@@ -1,4 +1,4 @@
-"""`seshat fork` with SQL."""
+"""Copies of nodes with SQL, with and without `seshat fork`."""
 
 import signal
 import subprocess
@@ -6,6 +6,7 @@ import subprocess
 import pytest
 from backups import done, seshat
 
+from .cluster import require
 from .restores_test import ROWS, await_archive, restored, with_archive
 
 
@@ -35,3 +36,29 @@ def test_fork(start_cluster):
     assert {path: path.stat().st_mtime_ns for path in files} == files
     [backup_of_fork] = set(backups.iterdir()) - {backup}
     assert [restored(each, archive, "latest") for each in (backup, backup_of_fork)] == [[1, 2], [1, 2, 3, 4]]
+
+
+@pytest.mark.waits
+def test_a_copy_does_not_disturb_the_archive_of_its_original(start_cluster):
+    """a copy of a single node is refused at its start, or else by the archive; the original keeps archiving, and keeps its backups"""
+    original = start_cluster(1, starts=False)
+    archive, backups, [node] = with_archive(original), original.directory / "backups", original.nodes
+    rotate = ["backup", "--every", "1s", "--keep", 1, "--once", backups, "--archive", archive]
+    staging = start_cluster(1, {"sql.archive_dir": str(archive)}, starts=False)
+    [copy] = staging.nodes
+    node.stop(signal.SIGTERM)
+    subprocess.run(["cp", "-a", node.data, copy.data], check=True)
+    assert copy.start().process.wait(30) == 1 and copy.count("is a copy of")
+    node.start()
+    done(original.primary().seshat(*rotate))
+    [backup] = backups.iterdir()
+    await_archive(node, archive)
+    done(seshat("relocate", "--config", copy.config, "--yes"))  # wrong, but no node can know that
+    copy.start()
+    staging.primary().sql(*["INSERT INTO t VALUES (2)"] * 300)
+    require(lambda: "WAL that this node lacks" in copy.own("problem"), "the copy says why it archives nothing")
+    assert "no WAL is deleted" in copy.seshat(*rotate).stderr and len(list(backups.iterdir())) == 2
+    node.sql("INSERT INTO t VALUES (3)")
+    await_archive(node, archive)
+    done(seshat("archive", archive))
+    assert not node.own("problem") and restored(backup, archive, "latest") == [1, 3]

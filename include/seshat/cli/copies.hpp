@@ -17,6 +17,7 @@
 
 #include "seshat/base/random.hpp"
 #include "seshat/cli/recover.hpp"
+#include "seshat/cluster/copies.hpp"
 #include "seshat/cluster/origin.hpp"
 
 namespace seshat::cli {
@@ -32,23 +33,26 @@ struct IdentityChange {
                                                             std::uint64_t now_ms) {
   NodeIdentity identity = node.identity;
   const std::string id = std::to_string(identity.id.value);
-  if (config.node.id != identity.id.value || config.node.advertise_addr.empty())
+  const bool has_peers = DirectoryFacts{identity, node.membership}.has_peers();
+  if (config.node.id != identity.id.value || (has_peers && config.node.advertise_addr.empty()))
     return Error{"give the new settings of node " + id +
                  ", with its node.id and its address for peers"};
   std::string note;
-  if (identity.addr == config.node.advertise_addr && !identity.is_copy)
+  if (has_peers && identity.addr == config.node.advertise_addr && !identity.is_copy)
     note =
         "Its address has not changed. It comes from node.advertise_addr, or else from its "
         "entry\nin cluster.initial_members.\n";
   identity.addr = config.node.advertise_addr;
   identity.relocated_at_ms = std::max(now_ms, identity.relocated_at_ms + 1);
   identity.own_ip.clear();
+  identity.data_dir.clear();
   identity.is_copy = false;
-  return IdentityChange{identity, "Node " + id + " stays in its cluster, and gets the address " +
-                                      identity.addr +
-                                      ".\nThis must be its newest data: the node must not have run "
-                                      "elsewhere since it was copied.\n" +
-                                      note};
+  return IdentityChange{
+      identity, "Node " + id + " stays in its cluster" +
+                    (identity.addr.empty() ? "" : ", and gets the address " + identity.addr) +
+                    ".\nThis must be its newest data: the node must not have run "
+                    "elsewhere since it was copied.\n" +
+                    note};
 }
 
 namespace detail {
@@ -102,6 +106,7 @@ inline Result<void> check_fork_members(const StoppedNodeSummary& node,
       config.node.id == identity.id.value ? config.node.advertise_addr : addrs.at(identity.id);
   identity.fork_addrs = addrs;
   identity.own_ip.clear();
+  identity.data_dir.clear();
   identity.is_copy = false;
   return IdentityChange{
       identity, "This directory leaves its cluster for good, and " +

@@ -230,8 +230,10 @@ struct PortProbeResult {
                         "to return, start it with an empty data directory and let it join "
                         "(seshat join)"});
   }
-  if (const auto reason = why_directory_may_be_copy(
-          identity, node_summary->membership, node_summary->has_received_shard_data(), config.node))
+  const DirectoryFacts directory{identity, node_summary->membership,
+                                 node_summary->has_received_shard_data(),
+                                 is_copy_of(node_summary->data_dir, identity.data_dir)};
+  if (const auto reason = why_directory_may_be_copy(directory, config))
     findings.push_back({Severity::kProblem, *reason, std::string(kCopyAdvice)});
   for (Finding& finding : check_data_version(identity.last_writer_version)) {
     findings.push_back(std::move(finding));

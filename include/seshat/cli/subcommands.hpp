@@ -218,13 +218,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .takes_yes_flag = true,
      .summary = "let a node that has moved start under its new address",
      .details =
-         "A node refuses to start if its node.advertise_addr has changed, because its directory\n"
+         "A member refuses to start if its settings give it another address, because its "
+         "directory\n"
          "could be a copy. Stop the node, move its data, and run this with its new settings:\n"
          "\n"
          "  seshat relocate --config FILE --yes\n"
          "\n"
          "The other nodes learn the address when it starts, and refuse the old directory.\n"
-         "A new IP address behind the same name needs no command."},
+         "They also refuse the new one if it lacks writes. A new IP address needs no command."},
     {.name = "fork",
      .resp_command = "",
      .takes_force_flag = true,

@@ -5,19 +5,24 @@
 // two as one node, and could lose writes that only one of them has.
 //
 //   the copy starts ...                          who notices it
-//   under another name                           the copy, before it opens a port
-//   on a machine that does not have the name     the copy, by DNS (peer/own_address.hpp)
-//   under the same name, while the member runs   the peers: the member still answers at that name
-//   under the same name, while it is down        the peers: old data, and no answer at that name
+//   with another address in its settings         the copy, before it opens a port
+//   while the member runs                        the peers: the member still answers at its name
+//   without entries that the member had          the peers: it does not answer at the member's name
+//   on a machine that does not have the name     the same; the copy asks them for that check
 //   under the name that the member has left      the peers: they know a later relocation
 //
-// The directory then does not start until the operator has said what it is:
+// The operator then says what the directory is:
 //
 //   seshat relocate   it is the member, which has moved
 //   seshat fork       it becomes part of a new cluster, together with the other copies
 //
-// A node's name is its node.advertise_addr. A process that has the name to itself is the member,
-// whatever its IP address. If its data is old, see "Lost entries" in raft.hpp.
+// A node's name is its node.advertise_addr. A process that answers at that name is the member,
+// whatever its IP address. If its data is old, see "Lost entries" in raft.hpp. Neither a host name
+// nor the node's own view of DNS ever stops a node.
+//
+// A node without peers can harm only its original's backups and WAL archive. Both check that a
+// writer continues their history (cli/backup_schedule.hpp, sql/postgres/archive.hpp). A copy that
+// writes before its original does passes that check, so it is also refused if it is plainly a copy.
 //
 // Threads: the loop. No I/O, so the simulator runs the same code.
 #ifndef SESHAT_CLUSTER_COPIES_HPP
@@ -25,6 +30,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <optional>
 #include <string>
@@ -48,42 +54,78 @@ inline constexpr std::string_view kCopyAdvice =
          full_form->host.starts_with(short_form->host + ".");
 }
 
-// Returns why a directory may be a copy, and must not start with the settings `node`. Returns
-// nullopt if it may start. `record` is the directory's membership record, which may be empty.
-// `has_raft_state` is whether the node has ever voted or stored an entry.
+// What a data directory says about its node.
+struct DirectoryFacts {
+  const NodeIdentity& identity;
+  const ClusterMembership& record;  // may be empty
+  bool has_raft_state = true;       // the node has voted, or stored an entry
+  bool has_original = false;        // it was copied from identity.data_dir, which still exists
+
+  // Returns the node's address in the membership record, or "" if it is not listed.
+  [[nodiscard]] std::string listed_addr() const {
+    const auto self = record.members.find(identity.id);
+    const bool is_listed =
+        self != record.members.end() && self->second.incarnation == identity.incarnation;
+    return is_listed ? self->second.addr : "";
+  }
+  [[nodiscard]] bool has_peers() const {
+    if (record.members.empty())
+      return identity.origin.has_join_address() || identity.origin.initial_members.size() > 1;
+    return std::ranges::any_of(record.members, [this](const auto& member) {
+      return member.first != identity.id && member.second.state != MemberState::kRemoved;
+    });
+  }
+  [[nodiscard]] bool is_unused() const { return identity.cluster_id.empty() && !has_raft_state; }
+  // Returns whether the settings `node` differ from the last start at most by the machine's name.
+  [[nodiscard]] bool has_guessed_host(const Config::Node& node) const {
+    return node.is_advertise_addr_guessed &&
+           split_host_port(node.advertise_addr).value_or(HostPort{}).port ==
+               split_host_port(identity.addr).value_or(HostPort{}).port;
+  }
+};
+
+// Returns the address for peers under which a node starts. A guess from the host name replaces the
+// last address only if that was no founder's setting, and no longer leads to this machine. That
+// happens in a container with a random host name.
+[[nodiscard]] inline std::string choose_own_addr(
+    const DirectoryFacts& directory, const Config::Node& node,
+    const std::function<bool(const std::string& addr)>& leads_to_this_machine) {
+  const std::string& last_addr = directory.identity.addr;
+  if (!directory.has_guessed_host(node) || node.advertise_addr == last_addr)
+    return node.advertise_addr;
+  if (is_short_form_of(node.advertise_addr, last_addr)) return last_addr;
+  if (!directory.has_peers() || directory.is_unused()) return node.advertise_addr;
+  const std::map<NodeId, std::string>& founders = directory.identity.origin.initial_members;
+  const bool was_configured = founders.size() > 1 && founders.contains(directory.identity.id) &&
+                              founders.at(directory.identity.id) == last_addr;
+  return was_configured || leads_to_this_machine(last_addr) ? last_addr : node.advertise_addr;
+}
+
+// Returns why a directory may be a copy, and must not start with the settings `config`. Returns
+// nullopt if it may start.
 [[nodiscard]] inline std::optional<std::string> why_directory_may_be_copy(
-    const NodeIdentity& identity, const ClusterMembership& record, bool has_raft_state,
-    const Config::Node& node) {
+    const DirectoryFacts& directory, const Config& config) {
+  const NodeIdentity& identity = directory.identity;
+  const Config::Node& node = config.node;
   const std::string node_name = "node " + std::to_string(identity.id.value);
   if (identity.is_copy)
     return "the cluster has refused " + node.data_dir + ", because another directory serves as " +
            node_name;
-  const auto self = record.members.find(identity.id);
-  const bool is_listed =
-      self != record.members.end() && self->second.incarnation == identity.incarnation;
-  const auto is_other_member = [&](const auto& member) {
-    return member.first != identity.id && member.second.state != MemberState::kRemoved;
-  };
-  const bool is_alone =
-      record.members.empty()
-          ? !identity.origin.has_join_address() && identity.origin.initial_members.size() == 1
-          : is_listed && std::ranges::none_of(record.members, is_other_member);
-  // Before release 1.2, only the membership record had the name. A recovered node may take any.
-  const bool is_recovered = is_alone && !record.previous_cluster_id.empty();
-  const std::string& name =
-      identity.addr.empty() && is_listed && !is_recovered ? self->second.addr : identity.addr;
-  const std::optional<HostPort> host_port = split_host_port(name);
-  if (!host_port || node.advertise_addr.empty() || node.advertise_addr == name ||
-      (identity.cluster_id.empty() && !has_raft_state))
+  if (directory.is_unused()) return std::nullopt;
+  const std::optional<HostPort> last_addr = split_host_port(identity.addr);
+  if (!directory.has_peers()) {
+    if (directory.record.last_backup_at_ms == 0 && config.sql.archive_dir.empty())
+      return std::nullopt;
+    if (directory.has_original)
+      return node.data_dir + " is a copy of " + identity.data_dir +
+             ", and could spoil its backups or its WAL archive";
+    if (last_addr && is_loopback_host(last_addr->host)) return std::nullopt;  // its first real name
+  }
+  if (!last_addr || node.advertise_addr.empty() || node.advertise_addr == identity.addr ||
+      node.advertise_addr == directory.listed_addr() || directory.has_guessed_host(node))
     return std::nullopt;
-  if (node.is_advertise_addr_guessed && is_short_form_of(node.advertise_addr, name))
-    return std::nullopt;
-  // A single node has no peers to harm. It may get its first real name, or run in a container whose
-  // host name changes with each start.
-  if (is_alone && (is_loopback_host(host_port->host) || node.is_advertise_addr_guessed))
-    return std::nullopt;
-  return node.data_dir + " belongs to " + node_name + " at " + name + ", but this process is at " +
-         node.advertise_addr + " (node.advertise_addr)";
+  return node.data_dir + " belongs to " + node_name + " at " + identity.addr +
+         ", but this process is at " + node.advertise_addr + " (node.advertise_addr)";
 }
 
 // Returns whether two handshakes come from different processes with the same data directory id.

@@ -65,13 +65,8 @@ class Membership {
     set_initial_members(std::move(initial_member_addrs));
   }
 
-  // Keeps using this node's recorded address ("a.example.com") if its current address is only the
-  // short form ("a"), which peers may be unable to resolve. Call this function if the current
-  // address was guessed from the host name.
-  void keep_own_fully_qualified_addr() {
-    if (is_short_form_of(self_.addr, peer_addr(self_.node_id)))
-      self_.addr = peer_addr(self_.node_id);
-  }
+  // Sets this node's address for peers. Call it before the first handshake.
+  void set_own_addr(std::string addr) { self_.addr = std::move(addr); }
 
   // ---- handshakes
   // Returns the handshake message that describes this node to its peers.

@@ -541,7 +541,8 @@ struct NodeIdentity {
   std::uint64_t relocated_at_ms = 0;  // Unix time of the last `seshat relocate`; 0: never
   bool is_copy = false;  // a peer has found that another directory has this node's identity
   std::map<NodeId, std::string> fork_addrs = {};  // the peer addresses that `seshat fork` has set
-  std::string own_ip = {};  // where `addr` led at the last start, if that was this node's machine
+  std::string own_ip = {};    // where `addr` last led, if that was this node's machine
+  std::string data_dir = {};  // since 2.0: the directory's absolute path at the last start
 
   std::uint32_t version = 1;
   friend bool operator==(const NodeIdentity&, const NodeIdentity&) = default;
@@ -577,7 +578,9 @@ struct Hello {
   std::uint64_t run_id = 0;           // random id of the sender's process
   std::uint64_t relocated_at_ms = 0;  // see NodeIdentity
   std::uint64_t log_length = 0;  // the sum of all groups' last indexes when the process started
-  bool is_outdated = false;      // a peer has refused it with HelloReply::is_dialer_outdated
+  // Peers must find it at its name: one of them has refused it with HelloReply::is_dialer_outdated,
+  // or it has a new IP address to which it can't resolve that name.
+  bool is_outdated = false;
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);

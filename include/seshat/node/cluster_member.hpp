@@ -48,6 +48,7 @@
 #include "seshat/node/group.hpp"
 #include "seshat/node/metadata_writer.hpp"
 #include "seshat/peer/network.hpp"
+#include "seshat/store/stopped_node.hpp"
 
 namespace seshat {
 
@@ -80,8 +81,9 @@ class ClusterMember final : public Group,
   // Restores the system group.
   [[nodiscard]] Result<raft::Restored> restore_system_group();
   // Determines how this node first started: alone, as an initial cluster member, or by joining.
-  // Call it before opening the peer port, because handshakes depend on the result.
-  [[nodiscard]] Result<void> resolve_origin();
+  // Also chooses its address. Call it before opening the peer port, because handshakes depend on
+  // the result.
+  [[nodiscard]] Result<void> resolve_origin(const NodeEnvironment::FindOwnIpFunction& find_own_ip);
   // Sets the peer network, which is null if the node has no peer port.
   void set_network(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
@@ -269,7 +271,12 @@ class ClusterMember final : public Group,
       length += replica->raft().log().last_index().value;
     return length;
   }
-  [[nodiscard]] bool is_outdated() const { return !refused_as_outdated_by_.empty(); }
+  [[nodiscard]] bool is_outdated() const {
+    return is_own_name_in_doubt_ || !refused_as_outdated_by_.empty();
+  }
+  // Chooses this node's address for peers. Returns its identity with the place where it now runs.
+  [[nodiscard]] NodeIdentity settle_at_own_addr(
+      const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip);
   // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
     std::vector<GroupInfo> groups = all_groups_of(shard_map);
@@ -390,6 +397,7 @@ class ClusterMember final : public Group,
   std::optional<HelloInputs> last_hello_inputs_;
   std::optional<std::uint64_t> log_length_at_start_;  // nullopt until all groups are open
   std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
+  bool is_own_name_in_doubt_ = false;        // until a peer has found this process at its name
   bool has_contacted_majority_ = false;      // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
@@ -430,8 +438,6 @@ inline Result<raft::Restored> ClusterMember::restore_system_group() {
   if (!restored) return restored;
   if (state_machine_.restored_membership())
     membership_.set_record(*state_machine_.restored_membership());
-  if (environment_.config.node.is_advertise_addr_guessed)
-    membership_.keep_own_fully_qualified_addr();
   const NodeIdentity& identity = environment_.storage.identity();
   if (state_machine_.restored_shard_map())
     placement_.set_shard_map(upgrade_legacy_shard_map(*state_machine_.restored_shard_map()));
@@ -441,7 +447,8 @@ inline Result<raft::Restored> ClusterMember::restore_system_group() {
   return restored;
 }
 
-inline Result<void> ClusterMember::resolve_origin() {
+inline Result<void> ClusterMember::resolve_origin(
+    const NodeEnvironment::FindOwnIpFunction& find_own_ip) {
   Storage& storage = environment_.storage;
   const NodeIdentity& identity = storage.identity();
   if (identity.was_removed) {
@@ -450,9 +457,10 @@ inline Result<void> ClusterMember::resolve_origin() {
                  ": to return, start with an empty data directory (node.data_dir) and join again "
                  "(seshat join)"};
   }
-  if (const auto reason =
-          why_directory_may_be_copy(identity, membership_.record().value_or(ClusterMembership{}),
-                                    !storage.is_new_node(), environment_.config.node))
+  const ClusterMembership record = membership_.record().value_or(ClusterMembership{});
+  const DirectoryFacts directory{identity, record, !storage.is_new_node(),
+                                 is_copy_of(environment_.config.node.data_dir, identity.data_dir)};
+  if (const auto reason = why_directory_may_be_copy(directory, environment_.config))
     return Error{*reason + ". " + std::string(kCopyAdvice)};
   const StoredBootstrapState stored_state{
       identity.origin, identity.cluster_id, membership_.record(), storage.is_new_node(),
@@ -462,22 +470,40 @@ inline Result<void> ClusterMember::resolve_origin() {
   if (!reconciled_origin) return reconciled_origin.error();
   if (!reconciled_origin->warning.empty() && identity.fork_addrs.empty())
     logger_.warn(reconciled_origin->warning);
-  NodeIdentity new_identity = identity;
+  NodeIdentity new_identity = settle_at_own_addr(directory, find_own_ip);
   new_identity.origin = reconciled_origin->origin;
-  if (!membership_.self().addr.empty()) new_identity.addr = membership_.self().addr;
-  if (new_identity.addr != identity.addr) new_identity.own_ip.clear();
   if (Result<void> recorded = storage.record_identity(new_identity); !recorded) return recorded;
   membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
                                     reconciled_origin->origin.initial_member_incarnations);
-  // Corrupt data should stop this node only if other nodes have a copy. Without a membership
-  // record, check whether the node began as a cluster of one. Use its recorded origin for that,
-  // because its settings may have changed since the first start.
-  const bool began_as_single_node = !reconciled_origin->origin.has_join_address() &&
-                                    reconciled_origin->origin.initial_members.size() == 1;
-  storage.set_stops_on_corruption(membership_.record()
-                                      ? membership_.desired_configuration().voters.size() > 1
-                                      : !began_as_single_node);
   return {};
+}
+
+// Behind NAT or a proxy, a name never leads to the machine itself. So only a name that once did can
+// be in doubt.
+inline NodeIdentity ClusterMember::settle_at_own_addr(
+    const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip) {
+  const Config::Node& node = environment_.config.node;
+  NodeIdentity identity = directory.identity;
+  identity.data_dir = absolute_data_dir(node.data_dir);
+  const std::string addr = choose_own_addr(directory, node, [&](const std::string& last_addr) {
+    return find_own_ip && bool(find_own_ip(last_addr, {}));
+  });
+  if (addr != node.advertise_addr)
+    logger_.info("keeps its address for peers; seshat relocate changes it", {{"addr", addr}});
+  membership_.set_own_addr(addr);
+  if (addr.empty()) return identity;
+  if (std::exchange(identity.addr, addr) != addr) identity.own_ip.clear();
+  if (!find_own_ip) return identity;
+  const Result<std::string> ip = find_own_ip(addr, identity.own_ip);
+  is_own_name_in_doubt_ = !ip && !identity.own_ip.empty() && directory.has_peers();
+  if (ip) identity.own_ip = *ip;
+  if (is_own_name_in_doubt_) {
+    logger_.warn(
+        "this node has a new IP address, and its peers accept it once they find it at its name. If "
+        "it is a copy, stop it, and run seshat fork",
+        {{"reason", ip.error().text}});
+  }
+  return identity;
 }
 
 inline void ClusterMember::start(StartOptions options) {
@@ -806,7 +832,6 @@ inline void ClusterMember::on_metadata_read(
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(membership_record.cluster_id);
   membership_.set_record(membership_record);
   refresh_hello_and_voting();  // update the handshake before dialing the new peers
-  storage.set_stops_on_corruption(membership_.desired_configuration().voters.size() > 1);
   if (joiner_ && membership_.is_self_recorded_as_member()) end_joining();
   refresh_peers();
   disconnect_refused_peers();

@@ -36,7 +36,7 @@ class Handshakes {
   void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
 
  private:
-  // Returns whether the sender of `hello` is known to have old data.
+  // Returns whether the sender of `hello` has old data, or has asked to be checked.
   [[nodiscard]] bool is_outdated(const Hello& hello, const std::optional<Hello>& known) const;
   void answer(const Hello& hello, const SendReply& send_reply);
   void refuse_outdated(const Hello& hello, const SendReply& send_reply);
@@ -54,6 +54,7 @@ class Handshakes {
 // A new process of a connected member is either a copy, or a restart that the old connection has
 // not noticed yet. It is a copy if another process answers a request that is sent now.
 // A process with old data must answer that request itself, which shows that the name leads to it.
+// A node that has really moved has all its entries, so `seshat relocate` is no excuse.
 inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply) {
   const std::optional<Hello> known = membership_.peer_hello(hello.node_id);
   const bool must_answer = is_outdated(hello, known);
@@ -81,15 +82,24 @@ inline bool Handshakes::is_outdated(const Hello& hello, const std::optional<Hell
   if (membership_.why_peer_is_refused(hello)) return false;
   if (hello.is_outdated) return true;
   const auto* report = member_.peer_statuses_.last_status_report(hello.node_id);
-  return known && are_different_runs(*known, hello) &&
-         hello.relocated_at_ms == known->relocated_at_ms && report != nullptr &&
+  return known && are_different_runs(*known, hello) && report != nullptr &&
          has_older_data(hello, report->status);
 }
 
 inline void Handshakes::refuse_outdated(const Hello& hello, const SendReply& send_reply) {
-  const std::string reason = "this process has an old copy of the data of node " +
-                             std::to_string(hello.node_id.value) + ", and does not answer at " +
-                             membership_.peer_addr(hello.node_id) + ". " + std::string(kCopyAdvice);
+  const std::string id = std::to_string(hello.node_id.value);
+  const std::string reason =
+      "this process does not answer at " + membership_.peer_addr(hello.node_id) +
+      ", and has an old copy of the data of node " + id +
+      ", or is a clone. `seshat fork` makes a copy part of a new cluster. If it is node " + id +
+      ", let that name lead to it. If that node has moved without its newest data, remove it "
+      "(seshat leave " +
+      id + "), and let it join with an empty data directory";
+  // This node may have accepted the process before another peer found it out. Its word that the
+  // member has moved must not count against the member.
+  if (const auto known = membership_.peer_hello(hello.node_id);
+      known && known->run_id == hello.run_id)
+    membership_.forget_peer(hello.node_id);
   log_refused_peer(hello, reason);
   send_reply(
       {.reason = reason, .receiver_hello = member_.make_local_hello(), .is_dialer_outdated = true});
@@ -144,6 +154,7 @@ inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
   membership_.on_peer_accepted(hello);
   membership_.on_accepted_by_peer(peer);
   // That peer has now found this process at the member's name.
+  member_.is_own_name_in_doubt_ = false;
   if (member_.refused_as_outdated_by_.contains(peer)) member_.refused_as_outdated_by_.clear();
   member_.peer_statuses_.on_handshake_accepted(peer);
   logger_.debug("peer is up", {{"peer", peer}});

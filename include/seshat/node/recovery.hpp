@@ -205,6 +205,7 @@ Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::str
   plan.identity.was_removed = false;
   plan.identity.term_starts.clear();
   plan.identity.addr.clear();
+  plan.identity.data_dir.clear();
   plan.identity.fork_addrs.clear();
   plan.identity.is_copy = false;
 

@@ -2,10 +2,10 @@
 // seshat/peer/own_address.hpp - checks that a node's name still leads to this machine.
 //
 // A cloned machine has the name of its original in its settings, but DNS gives that name to the
-// original (cluster/copies.hpp). Behind NAT or a proxy, a name never leads to the machine itself.
-// So only a name that once did is checked.
+// original. An old line in /etc/hosts looks the same, so the answer is only a hint: it makes the
+// peers look for the node themselves (cluster/copies.hpp).
 //
-// Threads: any. It may wait for DNS for a few seconds.
+// Threads: any. It may wait for DNS for a second.
 #ifndef SESHAT_PEER_OWN_ADDRESS_HPP
 #define SESHAT_PEER_OWN_ADDRESS_HPP
 
@@ -39,9 +39,8 @@ namespace seshat::peer_detail {
   return can_bind;
 }
 
-// Returns the IP address of this machine to which `addr` (host:port) leads, or "" if DNS gives none.
-// `last_ip` is the result of the last start, or empty. Returns an error if the name has led to this
-// node before, and now leads to another machine.
+// Returns the IP address of this machine to which `addr` (host:port) leads, or else says where it
+// leads. `last_ip` is an earlier result, or empty. While the machine has that, DNS is not asked.
 [[nodiscard]] inline Result<std::string> find_own_ip(const std::string& addr,
                                                      const std::string& last_ip) {
   if (!last_ip.empty() && is_own_ip(last_ip)) return last_ip;
@@ -49,15 +48,11 @@ namespace seshat::peer_detail {
   std::packaged_task<Result<IpAddresses>()> lookup([host] { return resolve_host(host); });
   std::future<Result<IpAddresses>> answer = lookup.get_future();
   std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
-  if (answer.wait_for(std::chrono::seconds(last_ip.empty() ? 1 : 10)) != std::future_status::ready)
-    return std::string();
-  const Result<IpAddresses> ips = answer.get();
-  if (!ips || ips->empty()) return std::string();
+  const bool has_answer = answer.wait_for(std::chrono::seconds(1)) == std::future_status::ready;
+  const Result<IpAddresses> ips = has_answer ? answer.get() : Result<IpAddresses>(IpAddresses{});
+  if (!ips || ips->empty()) return Error{"DNS does not know its name, " + host};
   if (const auto own = std::ranges::find_if(*ips, is_own_ip); own != ips->end()) return *own;
-  if (last_ip.empty()) return last_ip;
-  return Error{
-      "this node's name, " + host + ", leads to another machine (" + ips->front() +
-      "). If only its IP address has changed, it can start when DNS or /etc/hosts has the new one"};
+  return Error{"its name, " + host + ", leads to another machine (" + ips->front() + ")"};
 }
 
 }  // namespace seshat::peer_detail

@@ -18,8 +18,11 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <filesystem>
+#include <fstream>
 #include <string>
 #include <string_view>
+#include <system_error>
 #include <vector>
 
 #include "seshat/base/result.hpp"
@@ -103,6 +106,25 @@ template <class = void>
 template <class = void>
 [[nodiscard]] Result<void> rewrite_identity(const std::string& data_dir,
                                             const NodeIdentity& identity);
+
+// Returns `data_dir` as NodeIdentity::data_dir records it.
+[[nodiscard]] inline std::string absolute_data_dir(const std::string& data_dir) {
+  std::error_code ignored;
+  return std::filesystem::absolute(data_dir, ignored).string();
+}
+// Returns whether `original_dir` is another directory with the same database as `data_dir`.
+[[nodiscard]] inline bool is_copy_of(const std::string& data_dir, const std::string& original_dir) {
+  if (original_dir.empty() || original_dir == absolute_data_dir(data_dir)) return false;
+  const auto read_database_id = [](const std::string& directory) {
+    std::string id;
+    std::ifstream(directory + "/rocksdb/IDENTITY") >> id;
+    return id;
+  };
+  std::error_code ignored;
+  const std::string id = read_database_id(original_dir);
+  return !id.empty() && id == read_database_id(data_dir) &&
+         !std::filesystem::equivalent(data_dir, original_dir, ignored);
+}
 
 // The error message for a directory without data. The caller puts the directory's path in front of
 // the message.
