@@ -90,7 +90,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
-clients-test security-test: $(SHIMS)
+aging-test clients-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 service-test: $(B)/relay
 page-test: $(RAFT_PAGE).html

@@ -37,7 +37,8 @@
 // whether synced writes were lost, and fails if so. That can happen after bit rot, or on a disk
 // that ignores syncs (store/wal.hpp).
 //
-// Failure:  no event follows on_storage_failed, and a failed operation is never retried.
+// Failure:  no event follows on_storage_failed, and a failed write is never retried. A failed
+//           read of applied data ends nothing, unless an entry needs it (store/damage.hpp).
 // Threads:  the owner (the event loop) makes all calls, except those marked "any thread". Most
 //           calls queue their work and return. Do not call try_apply_now() while an apply() is in
 //           progress. StoreEvents are called on the store's threads, one at a time.
@@ -162,8 +163,6 @@ class Store final : public Storage {
     identity_.term_starts = std::move(starts);
     work_queue_.add(identity_);
   }
-  // Sets whether unreadable data fails the whole store, instead of only the read that finds it.
-  void set_stops_on_corruption(bool is_fatal) override { is_corruption_fatal_ = is_fatal; }
   // Marks the data directory as unusable, so that open() fails from now on. Blocks on the disk.
   // Returns a message for the operator: the text of `reason`, plus advice. If marking failed, the
   // message includes that error.
@@ -338,7 +337,10 @@ class Store final : public Storage {
   using LogCompaction = StorageWorkQueue::LogCompaction;
   using WorkBatch = StorageWorkQueue::WorkBatch;
 
-  explicit Store(StoreOptions options) : database_(std::move(options)) {}
+  explicit Store(StoreOptions options)
+      : database_(std::move(options), [this](const rocksdb::Status& status) {
+          report_read_error(std::nullopt, status);
+        }) {}
 
   // The storage thread
   void run_storage_thread() {
@@ -516,6 +518,13 @@ class Store final : public Storage {
     if (event_dispatcher_.report_first_failure(error_message + " (" + database_.path() + ")"))
       write_behind_flusher_.cancel_waits();
   }
+  // Counts and reports damage in `damaged_group`, or else an error of a read that may pass.
+  void report_read_error(std::optional<GroupId> damaged_group, const rocksdb::Status& status) {
+    counters_.increment(damaged_group ? &StoreStats::damaged_read_count
+                                      : &StoreStats::read_error_count);
+    event_dispatcher_.report_read_error(damaged_group,
+                                        status.ToString() + " (" + database_.path() + ")");
+  }
   [[nodiscard]] bool has_failed() const { return event_dispatcher_.has_failed(); }
   // Writes all applied changes to RocksDB's tables at shutdown. Errors are ignored, because the
   // next start can recover from the log.
@@ -544,7 +553,6 @@ class Store final : public Storage {
 
   NodeIdentity identity_;  // only the event loop uses it
   std::atomic<bool> is_new_node_{true};
-  std::atomic<bool> is_corruption_fatal_{true};
 
   std::mutex open_groups_mutex_;  // held while groups are added
   StorageWorkQueue work_queue_;
@@ -605,7 +613,6 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
       [&store](const std::string& error_message) { store.report_fatal_error(error_message); });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
-  store.is_corruption_fatal_ = database.options().stops_on_corruption;
   store.is_new_node_ = database.has_no_group_data();
   for (const GroupId id : database.options().groups_to_open) {
     const GroupKind kind = id == kSystemGroup ? GroupKind::kSystem : GroupKind::kData;
@@ -649,9 +656,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
     }
     auto group = std::make_unique<Group>(
         info, database_, [this, id = info.id](const rocksdb::Status& status) {
-          if (is_corruption_fatal_)
-            report_fatal_error("group " + std::to_string(id.value) +
-                               " could not be read: " + status.ToString());
+          report_read_error(is_damage(status) ? std::optional(id) : std::nullopt, status);
         });
     if (Result<void> loaded = group->load_log_bounds(); !loaded) return loaded;
     if (event_dispatcher_.has_started()) group->apply_thread.start(1, "seshat-apply");
@@ -761,7 +766,7 @@ inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done)
     std::shared_ptr<const OrderedMap> view;
     const bool is_flushed = write_behind_flusher_.flush_and_wait(group, [&] {
       view = point_in_time_view(
-          db(), group.applied_data.current_generation(),
+          group.applied_data.current_generation(),
           database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
     });
     done(is_flushed && !has_failed() ? std::move(view) : nullptr);

@@ -54,6 +54,15 @@ groups:
             A node has probably started from an old copy of its disk. The nodes keep both histories, and serve neither
             until you choose one (docs/recovery.md, "Two histories").
 
+      - alert: SeshatDataIsDamaged
+        expr: seshat_damaged_reads_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} can't read some of its data"
+          description: >-
+            No other node has that data, so the node keeps serving the rest. Its log names the file
+            (docs/recovery.md, "A node's files are damaged").
+
       - alert: SeshatDataDiffers
         expr: max by (job) (increase(seshat_state_differences_total[1h])) > 0
         labels: {severity: critical}

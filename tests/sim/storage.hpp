@@ -78,7 +78,6 @@ class SimulatedStorage final : public Storage {
     identity_.shards_to_recover = std::move(shards);
   }
   [[nodiscard]] Result<void> open_groups(const std::vector<GroupInfo>&) override { return {}; }
-  void set_stops_on_corruption(bool /*ends*/) override {}
   // The run ends here: see Cluster::failed().
   [[nodiscard]] std::string mark_data_dir_unusable(const std::string& why) override { return why; }
 

@@ -417,6 +417,10 @@ class MetricsPageWriter {
     write_gauge("seshat_last_backup_timestamp_seconds",
                 "The moment of the last complete backup, since 1970; 0: none",
                 node_metrics_.last_backup_unix_secs);
+    write_counter("seshat_damaged_reads_total", "Reads that have found damaged or missing data",
+                  store_stats.damaged_read_count);
+    write_counter("seshat_disk_read_errors_total",
+                  "Other errors of reads, also if a retry succeeded", store_stats.read_error_count);
     write_counter("seshat_rocksdb_compactions_total", "Compactions that have ended",
                   store_stats.compaction_count);
     writer_.write_unlabeled_metric(

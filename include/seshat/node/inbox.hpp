@@ -85,6 +85,25 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.refresh_placement();
     });
   }
+  // Stops the node if another voter has the group's data. Otherwise it serves what it can read.
+  void on_damage_found(GroupId group, std::string error_text) override {
+    environment_.mailbox.push([this, group, error_text = std::move(error_text)] {
+      const std::string reason = "storage failure: group " + std::to_string(group.value) +
+                                 " could not be read: " + error_text + ". " + kDamageAdvice;
+      const auto is_other_node = [this](NodeId id) { return id != environment_.local_member.id(); };
+      const auto& replicas = environment_.groups.replicas();
+      if (replicas.contains(group) &&
+          std::ranges::any_of(replicas.at(group)->raft().configuration().voters, is_other_node))
+        return environment_.stop_on_fatal_error(reason, ClusterMember::kUnsafeDataStopMessage);
+      environment_.logger.error("some data is damaged, and no other node has it",
+                                {{"reason", reason}});
+    });
+  }
+  void on_read_error(std::string error_text) override {
+    environment_.mailbox.push([this, error_text = std::move(error_text)] {
+      environment_.logger.warn("a read from the disk has failed", {{"reason", error_text}});
+    });
+  }
   void on_storage_failed(std::string error_text) override {
     environment_.mailbox.push([this, error_text = std::move(error_text)] {
       environment_.stop_on_fatal_error("storage failure: " + error_text,

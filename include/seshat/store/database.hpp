@@ -47,6 +47,7 @@
 #include "seshat/store/compaction/dead_bytes.hpp"
 #include "seshat/store/compaction/filters.hpp"
 #include "seshat/store/compaction/picker.hpp"
+#include "seshat/store/damage.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/disk_space.hpp"
 #include "seshat/store/file_cache.hpp"
@@ -85,8 +86,11 @@ class StoreDatabase {
   // A callback for errors in RocksDB's background threads (flush, compaction).
   using BackgroundErrorCallback = std::function<void(const std::string&)>;
 
-  explicit StoreDatabase(StoreOptions options) : options_(std::move(options)) {
-    if (options_.env == nullptr) real_disk_env_ = env_with_nonblocking_reads();
+  // `on_read_retry` is called when the disk has failed a read, which is then repeated.
+  explicit StoreDatabase(StoreOptions options, ReadErrorCallback on_read_retry = {})
+      : options_(std::move(options)) {
+    if (options_.env == nullptr)
+      real_disk_env_ = env_with_nonblocking_reads(std::move(on_read_retry));
     if (options_.env == nullptr) options_.env = real_disk_env_.get();
     block_cache_ = store_detail::make_block_cache(options_);
   }
@@ -211,7 +215,8 @@ class StoreDatabase {
     const std::shared_lock lock(column_families_mutex_);
     return db_->SetOptions(&column_family, options);
   }
-  // Runs one compaction step on the calling thread. Only one thread may call it at a time.
+  // Runs one compaction step on the calling thread. Only one thread may call it at a time. If the
+  // step meets damage, it fails, and the database stays writable.
   [[nodiscard]] rocksdb::Status run_compaction_step(rocksdb::ColumnFamilyHandle& column_family,
                                                     const CompactionStep& step,
                                                     std::uint64_t target_table_bytes) {
@@ -229,9 +234,11 @@ class StoreDatabase {
                                            {"blob_garbage_collection_age_cutoff",
                                             std::to_string(step.moved_blob_file_fraction)}});
     }
+    is_in_compaction_step_ = true;
     if (status.ok())
       status =
           db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
+    is_in_compaction_step_ = false;
     if (step.moved_blob_file_fraction != 0)
       set_options(column_family, {{"enable_blob_garbage_collection", "false"}})
           .PermitUncheckedError();
@@ -283,6 +290,10 @@ class StoreDatabase {
     BackgroundEventListener(BackgroundErrorCallback on_background_error, DiskSpace& disk_space)
         : on_background_error_(std::move(on_background_error)), disk_space_(disk_space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
+      if (is_in_compaction_step_ && is_damage(*error)) {
+        *error = rocksdb::Status::OK();
+        return;
+      }
       // Ignore follow-up errors: the thread that hit the original error reports it.
       if (error->ToString().find("previous error") != std::string::npos) return;
       on_background_error_("the database could not write: " + error->ToString());
@@ -422,6 +433,8 @@ class StoreDatabase {
                  "). The disk has lost synced data, which may include votes " +
                  "and log entries of this node. " + node_rebuild_instructions(path())};
   }
+
+  static inline thread_local bool is_in_compaction_step_ = false;
 
   std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
   StoreOptions options_;
@@ -683,6 +696,9 @@ inline Result<void> StoreDatabase::assign_column_families() {
       return unusable_data_dir_error("the state in " + column_family_name + " is missing. " +
                                      node_rebuild_instructions(path()));
     }
+    if (Result<void> checked = check_blob_files(*db_, *group_column_families.data_column_family);
+        !checked)
+      return unusable_data_dir_error(checked.error().text + ". " + kDamageAdvice);
     group_column_families.log_column_family =
         take_unassigned_column_family(store_detail::log_column_family_name(id));
   }

@@ -29,8 +29,9 @@
 #include <memory>
 #include <string>
 #include <string_view>
-#include <system_error>
 #include <utility>
+
+#include "seshat/store/damage.hpp"
 
 namespace seshat {
 
@@ -62,7 +63,8 @@ namespace file_cache_detail {
 // because it hides the file descriptor that preadv2() needs.
 class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
  public:
-  NonblockingSstFile(int fd, std::string path) : fd_(fd), path_(std::move(path)) {}
+  NonblockingSstFile(int fd, std::string path, std::shared_ptr<ReadRetries> retries)
+      : fd_(fd), path_(std::move(path)), retries_(std::move(retries)) {}
   ~NonblockingSstFile() override { ::close(fd_); }
   NonblockingSstFile(const NonblockingSstFile&) = delete;
   NonblockingSstFile& operator=(const NonblockingSstFile&) = delete;
@@ -77,18 +79,19 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
       return {};
     }
     std::size_t total_bytes_read = 0;
-    while (total_bytes_read < size_bytes) {
-      const ssize_t bytes_read =
-          ::pread(fd_, destination + total_bytes_read, size_bytes - total_bytes_read,
-                  static_cast<off_t>(offset + total_bytes_read));
-      if (bytes_read == 0) break;  // the end of the file
-      if (bytes_read > 0) total_bytes_read += static_cast<std::size_t>(bytes_read);
-      if (bytes_read < 0 && errno != EINTR) {
-        return rocksdb::IOStatus::IOError(path_, std::generic_category().message(errno));
+    rocksdb::IOStatus status = retries_->run(path_, [&] {
+      while (total_bytes_read < size_bytes) {
+        const ssize_t bytes_read =
+            ::pread(fd_, destination + total_bytes_read, size_bytes - total_bytes_read,
+                    static_cast<off_t>(offset + total_bytes_read));
+        if (bytes_read == 0) break;  // the end of the file
+        if (bytes_read > 0) total_bytes_read += static_cast<std::size_t>(bytes_read);
+        if (bytes_read < 0 && errno != EINTR) return errno;
       }
-    }
-    *result = {destination, total_bytes_read};
-    return {};
+      return 0;
+    });
+    if (status.ok()) *result = {destination, total_bytes_read};
+    return status;
   }
   // Disables the kernel's readahead, which would otherwise run for every lookup. Scans and
   // compactions still get readahead from RocksDB itself. Blob files do not, so they keep the
@@ -120,13 +123,16 @@ class NonblockingSstFile final : public rocksdb::FSRandomAccessFile {
 
   const int fd_;
   const std::string path_;
+  const std::shared_ptr<ReadRetries> retries_;
 };
 
 // A RocksDB file system whose table reads can fail instead of waiting for the disk
 // (NonblockingReadScope).
 class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
  public:
-  NonblockingReadFileSystem() : FileSystemWrapper(rocksdb::FileSystem::Default()) {}
+  explicit NonblockingReadFileSystem(ReadErrorCallback on_retry)
+      : FileSystemWrapper(rocksdb::FileSystem::Default()),
+        retries_(std::make_shared<ReadRetries>(std::move(on_retry))) {}
 
   static constexpr const char* kFileSystemName = "seshat.TableFiles";
   const char* Name() const override { return kFileSystemName; }
@@ -136,19 +142,30 @@ class NonblockingReadFileSystem final : public rocksdb::FileSystemWrapper {
                                         std::unique_ptr<rocksdb::FSRandomAccessFile>* result,
                                         rocksdb::IODebugContext* debug) override {
     if (NonblockingReadScope::is_active()) return would_block_status();
-    const int fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+    int fd = -1;
+    rocksdb::IOStatus status = retries_->run(path, [&] {
+      fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+      return fd < 0 && errno == EIO ? EIO : 0;
+    });
+    if (!status.ok()) return status;
     // On failure, let RocksDB try to open the file, so that the caller gets RocksDB's usual error.
     if (fd < 0) return FileSystemWrapper::NewRandomAccessFile(path, options, result, debug);
-    *result = std::make_unique<NonblockingSstFile>(fd, path);
+    *result = std::make_unique<NonblockingSstFile>(fd, path, retries_);
     return {};
   }
+
+ private:
+  const std::shared_ptr<ReadRetries> retries_;
 };
 
 }  // namespace file_cache_detail
 
 // Returns an Env like RocksDB's default one, except that table reads obey NonblockingReadScope.
-[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_nonblocking_reads() {
-  return rocksdb::NewCompositeEnv(std::make_shared<file_cache_detail::NonblockingReadFileSystem>());
+// Blocking reads are repeated after an error of the disk, and then call `on_retry`.
+[[nodiscard]] inline std::unique_ptr<rocksdb::Env> env_with_nonblocking_reads(
+    ReadErrorCallback on_retry = {}) {
+  return rocksdb::NewCompositeEnv(
+      std::make_shared<file_cache_detail::NonblockingReadFileSystem>(std::move(on_retry)));
 }
 
 // Returns true if `env` uses the real file system, and false if it simulates a disk.

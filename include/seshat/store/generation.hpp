@@ -47,7 +47,7 @@ class DataGeneration {
   // INFO reads that row and can't wait for the disk.
   DataGeneration(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& handle,
                  std::size_t row_cache_size_bytes, ReadTier nonblocking_read_tier,
-                 ColumnFamilyMap::CorruptionCallback on_corruption)
+                 ReadErrorCallback on_read_error)
       : db_(db),
         column_family_(handle),
         // The expiry index is not cached, because only scans read it.
@@ -56,10 +56,10 @@ class DataGeneration {
         memory_only_view_(write_behind_buffer_, row_cache_,
                           ColumnFamilyMap(db, handle, ReadTier::kMemory)),
         nonblocking_view_(write_behind_buffer_, row_cache_,
-                          ColumnFamilyMap(db, handle, nonblocking_read_tier, on_corruption)),
+                          ColumnFamilyMap(db, handle, nonblocking_read_tier, on_read_error)),
         blocking_disk_view_(
             write_behind_buffer_, row_cache_,
-            ColumnFamilyMap(db, handle, ReadTier::kDisk, std::move(on_corruption))) {}
+            ColumnFamilyMap(db, handle, ReadTier::kDisk, std::move(on_read_error))) {}
   DataGeneration(const DataGeneration&) = delete;
   DataGeneration& operator=(const DataGeneration&) = delete;
   ~DataGeneration() { db_.DestroyColumnFamilyHandle(&column_family_).PermitUncheckedError(); }
@@ -75,6 +75,10 @@ class DataGeneration {
   [[nodiscard]] const CachedColumnFamilyMap& nonblocking_view() const { return nonblocking_view_; }
   [[nodiscard]] const CachedColumnFamilyMap& blocking_disk_view() const {
     return blocking_disk_view_;
+  }
+  // Returns only the rows in RocksDB. Every reader uses this map, or reports its errors to it.
+  [[nodiscard]] const ColumnFamilyMap& stored_rows() const {
+    return blocking_disk_view_.rocksdb_map();
   }
 
  private:
@@ -125,7 +129,7 @@ class CurrentGenerationView final : public OrderedMap {
 // EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
 // rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
-    rocksdb::DB& db, std::shared_ptr<const DataGeneration> generation,
+    std::shared_ptr<const DataGeneration> generation,
     std::shared_ptr<const void> cleanup_pause_token) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct PointInTimeView {
@@ -134,7 +138,7 @@ class CurrentGenerationView final : public OrderedMap {
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
     ColumnFamilyMap map;
   };
-  const ColumnFamilyMap live_map(db, generation->column_family(), ReadTier::kDisk);
+  const ColumnFamilyMap& live_map = generation->stored_rows();
   auto snapshot = live_map.take_rocksdb_snapshot();
   const auto view = std::make_shared<const PointInTimeView>(
       PointInTimeView{std::move(cleanup_pause_token), std::move(generation), snapshot,

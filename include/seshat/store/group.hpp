@@ -44,9 +44,8 @@ namespace seshat {
 class StoreGroup {
  public:
   // Creates the group, which takes ownership of its data column family from `database`.
-  // `on_corruption` is called when a read finds corrupt data.
-  StoreGroup(const GroupInfo& info, StoreDatabase& database,
-             ColumnFamilyMap::CorruptionCallback on_corruption);
+  // `on_read_error` is called when a read of its data fails.
+  StoreGroup(const GroupInfo& info, StoreDatabase& database, ReadErrorCallback on_read_error);
 
   // Loads the state of the group's Raft log from disk.
   [[nodiscard]] Result<void> load_log_bounds() {
@@ -172,7 +171,7 @@ class StoreGroup {
       rocksdb::ColumnFamilyHandle& column_family) const {
     return std::make_shared<const DataGeneration>(
         database_.db(), column_family, row_cache_limit_bytes(), database_.nonblocking_read_tier(),
-        on_corruption_);
+        on_read_error_);
   }
   // Returns the size limit of the group's row cache. A group without Redis keys gets a small cache.
   // The SQL group also gets a small cache, because its rows are read only once.
@@ -211,7 +210,7 @@ class StoreGroup {
   }
 
   StoreDatabase& database_;
-  ColumnFamilyMap::CorruptionCallback on_corruption_;
+  ReadErrorCallback on_read_error_;
   // Whether the group owns Redis keys. If not, it gets only a small row cache.
   std::atomic<bool> owns_redis_keys_{true};
 };
@@ -221,7 +220,7 @@ class StoreGroup {
 // =================================================================================================
 
 inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
-                              ColumnFamilyMap::CorruptionCallback on_corruption)
+                              ReadErrorCallback on_read_error)
     : id(info.id),
       kind(info.kind),
       log(database.db(), *database.column_families_of(id).log_column_family,
@@ -229,7 +228,7 @@ inline StoreGroup::StoreGroup(const GroupInfo& info, StoreDatabase& database,
           database.column_families_of(id).log_low_watermark,
           store_detail::uses_builtin_column_families(id) ? "" : ":" + std::to_string(id.value)),
       database_(database),
-      on_corruption_(std::move(on_corruption)) {
+      on_read_error_(std::move(on_read_error)) {
   applied_data.switch_to_generation(make_generation(*database.take_data_column_family(id)));
 }
 

@@ -46,7 +46,7 @@ class StoreHousekeeping {
           group.applied_data.current_generation();
       std::string value_buffer;
       AppliedState applied_state;
-      const ColumnFamilyMap flushed_rows(db(), generation->column_family(), ReadTier::kDisk);
+      const ColumnFamilyMap& flushed_rows = generation->stored_rows();
       if (read_applied_state(flushed_rows, value_buffer, applied_state) != Lookup::kFound) continue;
       if (applied_state.applied_index > Index{group.durable_applied_index})
         continue;  // not durable yet

@@ -25,6 +25,7 @@
 
 #include "seshat/base/budget.hpp"
 #include "seshat/store/batch_scans.hpp"
+#include "seshat/store/damage.hpp"
 #include "seshat/store/file_cache.hpp"
 #include "seshat/store/row_cache.hpp"
 #include "seshat/store/row_table.hpp"
@@ -44,15 +45,12 @@ enum class ReadTier : std::uint8_t {
 class ColumnFamilyMap final : public OrderedMap {
  public:
   ColumnFamilyMap() = default;
-  // A callback that runs on the reading thread when a read finds corrupt data.
-  using CorruptionCallback = std::function<void(const rocksdb::Status&)>;
-
   ColumnFamilyMap(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family, ReadTier read_tier,
-                  CorruptionCallback on_corruption = nullptr)
+                  ReadErrorCallback on_read_error = nullptr)
       : db_(&db),
         column_family_(&column_family),
         read_tier_(read_tier),
-        on_corruption_(std::move(on_corruption)) {
+        on_read_error_(std::move(on_read_error)) {
     // State machine data has no range deletions. Ignoring them saves a check in every table.
     read_options_.ignore_range_deletions = true;
     if (read_tier == ReadTier::kMemory) read_options_.read_tier = rocksdb::kBlockCacheTier;
@@ -71,7 +69,7 @@ class ColumnFamilyMap final : public OrderedMap {
     value.clear();
     const NonblockingReadScope scope(read_tier_ == ReadTier::kFileCache);
     status = db_->Get(read_options_, column_family_, to_slice(key), &value);
-    if (status.IsCorruption() && on_corruption_) on_corruption_(status);
+    report_if_failed(status);
     if (read_tier_ == ReadTier::kMemory && status.ok() && value.empty())
       return Lookup::kNotInMemory;
     return to_lookup_result(status);
@@ -136,8 +134,13 @@ class ColumnFamilyMap final : public OrderedMap {
       skip_to_key.empty() ? iterator->Next() : iterator->Seek(to_slice(skip_to_key));
       skip_to_key.clear();
     }
-    if (iterator->status().IsCorruption() && on_corruption_) on_corruption_(iterator->status());
+    report_if_failed(iterator->status());
     return iterator->status().ok() ? Lookup::kFound : Lookup::kFailed;
+  }
+
+  // Reports the result of a read of this column family's files, if that is an error.
+  void report_if_failed(const rocksdb::Status& status) const {
+    if (to_lookup_result(status) == Lookup::kFailed && on_read_error_) on_read_error_(status);
   }
 
   [[nodiscard]] static rocksdb::Slice to_slice(std::string_view text) {
@@ -161,7 +164,7 @@ class ColumnFamilyMap final : public OrderedMap {
   ReadTier read_tier_ = ReadTier::kDisk;
   rocksdb::ReadOptions read_options_;
   // May be null.
-  CorruptionCallback on_corruption_;
+  ReadErrorCallback on_read_error_;
 };
 
 // A column family with the write-behind buffer and the row cache in front of it.

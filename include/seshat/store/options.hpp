@@ -65,9 +65,6 @@ struct StoreOptions {
   // The store's budget of file descriptors. Half is for tables that stay open, and the rest for
   // logs, compactions and snapshots.
   std::size_t max_open_files = 1024;
-  // Whether the node shuts down when it finds corrupt data. Enable this option if other nodes can
-  // serve the data.
-  bool stops_on_corruption = true;
 
   // How long applied changes are collected before they are written to RocksDB (store/writer.hpp).
   // After a crash, the unwritten changes are applied again from the Raft log.
@@ -357,8 +354,6 @@ inline StoreOptions store_options_from_config(const Config& config) {
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = open_file_budget(config).store_files;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
-  options.stops_on_corruption =
-      config.has_join_address() || config.cluster.initial_members.size() > 1;
   return options;
 }
 

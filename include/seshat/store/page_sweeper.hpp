@@ -59,11 +59,14 @@ class PageSweeper {
   }
 
   // Removes one batch of pages of deleted collections. Reads RocksDB directly, and ignores the
-  // newer rows in the write-behind buffer.
+  // newer rows in the write-behind buffer. Gives up a collection that it can't read, whose pages
+  // then stay until the next start. Returns only errors of writing.
   [[nodiscard]] rocksdb::Status sweep_one_batch(StoreDatabase& database,
                                                 const DataGeneration& generation) {
     track_garbage_markers(generation, {});
-    const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk);
+    rocksdb::Status read_error = rocksdb::Status::Corruption("pages can't be swept");
+    const ColumnFamilyMap map(database.db(), generation.column_family(), ReadTier::kDisk,
+                              [&](const rocksdb::Status& status) { read_error = status; });
     rocksdb::WriteBatch batch;
     bool ok = !last_swept_key_by_marker_.empty() || find_garbage_markers(map);
     collections::GarbageRows garbage_rows{{}, true};
@@ -73,7 +76,7 @@ class PageSweeper {
       for (const std::string& row_key : garbage_rows.row_keys)
         ok = ok && batch.Delete(&generation.column_family(), row_key).ok();
     }
-    if (!ok) return rocksdb::Status::Corruption("pages can't be swept");
+    if (!ok) generation.stored_rows().report_if_failed(read_error);
     if (batch.Count() == 0) return {};
     rocksdb::WriteOptions options;
     options.ignore_missing_column_families = true;  // a snapshot may replace the column family
@@ -112,10 +115,12 @@ class PageSweeper {
     if (lookup == Lookup::kFound)
       lookup =
           collections::find_garbage_rows(map, marker_key, max_rows, garbage_rows, last_swept_key);
+    const bool ok = lookup == Lookup::kFound || lookup == Lookup::kAbsent;
+    if (!ok) garbage_rows = {{}, true};
     if (!garbage_rows.row_keys.empty()) last_swept_key = garbage_rows.row_keys.back();
     if (garbage_rows.is_complete)
       last_swept_key_by_marker_.erase(last_swept_key_by_marker_.begin());
-    return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
+    return ok;
   }
 
   // The id of the column family that `last_swept_key_by_marker_` belongs to.

@@ -8,10 +8,13 @@
 
 #include <algorithm>
 #include <atomic>
+#include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <string>
 #include <utility>
 #include <vector>
@@ -33,7 +36,8 @@ class StoreEventDispatcher {
   void start(StoreEvents& listener) {
     const std::lock_guard lock(mutex_);
     listener_ = &listener;
-    if (has_failed()) listener_->on_storage_failed(failure_message_);
+    if (has_failed()) return listener_->on_storage_failed(failure_message_);
+    for (const auto& [group, report] : read_errors_) send_read_error(group, report.message);
   }
   [[nodiscard]] bool has_started() const { return listener_ != nullptr; }
 
@@ -46,6 +50,18 @@ class StoreEventDispatcher {
   // Calls StoreEvents::on_event_batch_end() after a series of events. The lock is not taken,
   // because the receiver may process the events during this call.
   void end_event_batch(bool may_run_long) { listener_->on_event_batch_end(may_run_long); }
+
+  // Reports damage in `damaged_group`, or else an error that may pass. Drops the report if the last
+  // one of its kind is recent.
+  void report_read_error(std::optional<GroupId> damaged_group, const std::string& message) {
+    constexpr std::chrono::seconds kMinInterval{10};
+    const std::lock_guard lock(mutex_);
+    ReadErrorReport& report = read_errors_[damaged_group];
+    const auto now = std::chrono::steady_clock::now();
+    if (has_failed() || now < report.next_at) return;
+    report = {message, now + kMinInterval};
+    if (listener_ != nullptr) send_read_error(damaged_group, message);
+  }
 
   // Marks the store as failed and reports `message`. Returns false, and does nothing, if the store
   // has already failed.
@@ -60,7 +76,18 @@ class StoreEventDispatcher {
   [[nodiscard]] bool has_failed() const { return has_failed_.load(std::memory_order_acquire); }
 
  private:
+  struct ReadErrorReport {
+    std::string message;
+    std::chrono::steady_clock::time_point next_at;
+  };
+
+  void send_read_error(std::optional<GroupId> damaged_group, const std::string& message) {
+    if (damaged_group) return listener_->on_damage_found(*damaged_group, message);
+    listener_->on_read_error(message);
+  }
+
   std::mutex mutex_;
+  std::map<std::optional<GroupId>, ReadErrorReport> read_errors_;  // the last one of each kind
   StoreEvents* listener_ = nullptr;  // set before the store's threads start
   std::string failure_message_;
   std::atomic<bool> has_failed_{false};

@@ -293,7 +293,7 @@ class SnapshotDirectory {
   }
   [[nodiscard]] Result<void> create_and_scan_checkpoint(const std::string& directory,
                                                         rocksdb::DB& db, GroupId group,
-                                                        const std::string& column_family_name,
+                                                        const DataGeneration& generation,
                                                         const SyncWalFunction& sync_wal,
                                                         const std::atomic<bool>& should_stop,
                                                         SnapshotMetadata& metadata);
@@ -561,7 +561,7 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   metadata.group = group;
   metadata.membership = membership;
   is_building_snapshot_ = true;
-  Result<void> build_result = create_and_scan_checkpoint(*directory, db, group, column_family_name,
+  Result<void> build_result = create_and_scan_checkpoint(*directory, db, group, generation,
                                                          sync_wal, should_stop, metadata);
   is_building_snapshot_ = false;
   if (!build_result) {
@@ -578,22 +578,26 @@ inline Result<SnapshotMetadata> SnapshotDirectory::build_snapshot(
   return metadata;
 }
 
-// Creates a RocksDB checkpoint in `directory`, and computes `metadata` from the group's rows.
+// Creates a RocksDB checkpoint in `directory`, and computes `metadata` from the group's rows. The
+// checkpoint's files are links to those of `generation`, so their damage is reported there.
 inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
-    const std::string& directory, rocksdb::DB& db, GroupId group,
-    const std::string& column_family_name, const SyncWalFunction& sync_wal,
-    const std::atomic<bool>& should_stop, SnapshotMetadata& metadata) {
+    const std::string& directory, rocksdb::DB& db, GroupId group, const DataGeneration& generation,
+    const SyncWalFunction& sync_wal, const std::atomic<bool>& should_stop,
+    SnapshotMetadata& metadata) {
   rocksdb::Checkpoint* raw_checkpoint = nullptr;
   rocksdb::Status status = rocksdb::Checkpoint::Create(&db, &raw_checkpoint);
   const std::unique_ptr<rocksdb::Checkpoint> checkpoint(raw_checkpoint);
   if (status.ok()) status = checkpoint->CreateCheckpoint(directory + "/checkpoint");
+  const ColumnFamilyMap& stored_rows = generation.stored_rows();
+  if (is_damage(status)) stored_rows.report_if_failed(status);
   if (!status.ok()) return make_io_error("built", status);
   if (!sync_wal()) return Error{"no snapshot was built, because the storage has failed"};
-  const auto opened_checkpoint =
-      store_detail::ReadOnlyCheckpoint::open(env_, directory + "/checkpoint", column_family_name);
+  const auto opened_checkpoint = store_detail::ReadOnlyCheckpoint::open(
+      env_, directory + "/checkpoint", generation.column_family().GetName());
   if (!opened_checkpoint) return opened_checkpoint.error();
   const ColumnFamilyMap map((*opened_checkpoint)->db(), (*opened_checkpoint)->column_family(),
-                            ReadTier::kDisk);
+                            ReadTier::kDisk,
+                            std::bind_front(&ColumnFamilyMap::report_if_failed, &stored_rows));
   const Result<AppliedState> state =
       detail::read_applied_state(map, store_detail::applied_state_row_key(group));
   if (!state) return state.error();
@@ -603,6 +607,7 @@ inline Result<void> SnapshotDirectory::create_and_scan_checkpoint(
     totals.add(iterator->key().ToStringView(), iterator->value().ToStringView());
   }
   if (should_stop) return Error{"no snapshot was built, because the node is stopping"};
+  stored_rows.report_if_failed(iterator->status());
   if (!iterator->status().ok()) return make_io_error("read", iterator->status());
   totals.copy_to(metadata);
   metadata.snapshot = store_detail::to_raft_snapshot(*state);

@@ -46,6 +46,8 @@ struct StoreStats : StoreMeasurements {
   std::uint64_t log_compaction_count = 0;  // number of Raft log compactions
   // How often the disk space of deleted log entries was freed.
   std::uint64_t log_space_reclaim_count = 0;
+  std::uint64_t damaged_read_count = 0;  // reads that have found damage
+  std::uint64_t read_error_count = 0;  // other errors of reads, including those that were repeated
   std::uint64_t built_snapshot_count = 0;
   std::uint64_t received_snapshot_count = 0;  // counts only complete transfers
   std::uint64_t installed_snapshot_count = 0;

@@ -28,6 +28,9 @@
 
 namespace seshat {
 
+inline constexpr const char* kDamageAdvice =
+    "See \"A node's files are damaged\" in docs/recovery.md";
+
 // The events that a Storage reports to its owner. The storage's threads call these functions one at
 // a time, except that on_event_batch_end() may overlap with other calls. An implementation should
 // do no more than pass each event to another thread.
@@ -48,6 +51,11 @@ class StoreEvents {
   // Reports that a snapshot is installed and durable, and the log is empty. Applying continues from
   // `state`.
   virtual void on_snapshot_installed(GroupId /*group*/, const AppliedState& /*state*/) {}
+  // Reports that a reader has found damaged data of `group`. Only that read fails. Like the next
+  // event, it is repeated at most every ten seconds.
+  virtual void on_damage_found(GroupId /*group*/, std::string /*message*/) {}
+  // Reports an error of a read that may pass.
+  virtual void on_read_error(std::string /*message*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string message) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
@@ -78,9 +86,6 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   virtual void set_shards_to_recover(std::vector<GroupId> shards) = 0;
   // Records where the latest terms of all groups began (cluster/history.hpp).
   virtual void set_term_starts(std::vector<TermStart> starts) = 0;
-  // Sets whether corrupt data stops the node, instead of failing only the read that finds it.
-  // Stopping is useful if other nodes have a replica of the data.
-  virtual void set_stops_on_corruption(bool should_stop) = 0;
   // Marks the data directory as unusable, so that the node can't start from it again. The mark is
   // durable on return. Returns the reason `why`, followed by advice for the operator.
   [[nodiscard]] virtual std::string mark_data_dir_unusable(const std::string& why) = 0;

@@ -142,6 +142,10 @@ class StoreCompactor {
   static constexpr std::uint64_t kBloomFilterMissCostBytes = 128;
   static constexpr std::uint64_t kTombstoneSkipCostBytes = 20;
 
+  struct PauseAfterDamage {
+    Clock::time_point ends_at;
+    std::string error;
+  };
   // The compaction state of one Raft group.
   struct GroupCompactionState {
     std::optional<FullCompactionPlan> full_compaction_plan;
@@ -159,6 +163,9 @@ class StoreCompactor {
     // triggers a compaction.
     std::uint64_t baseline_filter_miss_count = 0;
     std::uint64_t baseline_skipped_row_count = 0;
+    // Each kind of compaction pauses by itself, because the other may not need the damaged file.
+    PauseAfterDamage leveled_pause;
+    PauseAfterDamage full_pause;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
@@ -185,8 +192,9 @@ class StoreCompactor {
     const std::shared_ptr<const DataGeneration> generation =
         group.applied_data.current_generation();
     const CompactionPicker picker = make_compaction_picker(*generation);
+    PauseAfterDamage& pause = compaction_state_of(group).leveled_pause;
     if (const auto step = picker.pick_next_step())
-      return try_run_compaction_step(*generation, *step);
+      return try_run_compaction_step(*generation, *step, pause);
     const std::uint64_t filter_miss_count = rocksdb_counter_per_shard(rocksdb::BLOOM_FILTER_USEFUL);
     std::uint64_t& baseline_miss_count = compaction_state_of(group).baseline_filter_miss_count;
     if (picker.level_0_table_count() < kMinTablesToMerge) {
@@ -201,7 +209,7 @@ class StoreCompactor {
         filter_miss_count <= baseline_miss_count + step.input_bytes / kBloomFilterMissCostBytes)
       return false;
     baseline_miss_count = filter_miss_count;
-    return try_run_compaction_step(*generation, step);
+    return try_run_compaction_step(*generation, step, pause);
   }
 
   void begin_full_compaction(StoreGroup& group, std::uint64_t tolerated_blob_garbage_bytes) {
@@ -224,7 +232,7 @@ class StoreCompactor {
         group.applied_data.current_generation();
     if (const auto step =
             make_compaction_picker(*generation).pick_next_step(*group_state.full_compaction_plan))
-      return try_run_compaction_step(*generation, *step);
+      return try_run_compaction_step(*generation, *step, group_state.full_pause);
     group_state.full_compaction_plan.reset();
     group_state.cooldown_ends_at =
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
@@ -234,11 +242,16 @@ class StoreCompactor {
   }
 
   // Runs one compaction step. Returns false and sets last_step_error_ if the step can't start or
-  // fails. Disk errors are also reported by the database's listener.
-  bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step) {
+  // fails. Errors of writing are also reported by the database's listener. Damage begins `pause`,
+  // because the step would fail again.
+  bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step,
+                               PauseAfterDamage& pause) {
+    const Clock::time_point started_at = Clock::now();
     const DiskSpace& disk_space = database_.disk_space();
     if (is_stopping_) {
       last_step_error_ = kStoppingMessage;
+    } else if (started_at < pause.ends_at) {
+      last_step_error_ = pause.error;
     } else if (step.input_bytes > disk_space.free_bytes() / 4 * 3) {
       last_step_error_ = "its next step needs " +
                          std::to_string((step.input_bytes / 3 * 4 >> 20) + 1) +
@@ -251,6 +264,10 @@ class StoreCompactor {
                                                                    target_table_size_bytes());
       if (status.ok()) return true;
       last_step_error_ = status.ToString();
+      if (!is_damage(status)) return false;
+      generation.stored_rows().report_if_failed(status);
+      pause = {Clock::now() + std::chrono::minutes(1) + 10 * (Clock::now() - started_at),
+               last_step_error_};
     }
     return false;
   }
