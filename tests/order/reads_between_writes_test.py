@@ -24,7 +24,7 @@ def warm_up(client):
                                   [("MULTI",), ("GET", "intact"), ("GET", "damaged"), ("EXEC",)]],
                          ids=["get", "script", "transaction"])  # fmt: skip
 def test_a_read_of_a_damaged_value_fails_alone(start_cluster, connect, read):
-    cluster = start_cluster(1)
+    cluster = start_cluster(1, flags=())
     node, value = cluster.leader(), LARGE_VALUE[:16_000]
     connect(node).pipeline([("SET", "damaged", value), ("SET", "intact", 1), ("SCRIPT", "LOAD", GET_SCRIPT), ("SESHAT.COMPACT",)])
     node.stop(signal.SIGTERM)
