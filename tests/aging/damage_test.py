@@ -4,11 +4,12 @@ import concurrent.futures
 import os
 import re
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 from backups import client, done
-from nodes import Process, ask, await_writer
+from nodes import SESHAT, Process, ask, await_writer
 from waiting import eventually
 
 from .small_disks_test import is_ready, page
@@ -78,6 +79,8 @@ def test_a_node_without_its_whole_blob_file_does_not_start(start_cluster, size, 
         os.truncate(file, 1000)
     assert node.start().process.wait(30) == 1
     assert f"{file.name} should have {len(content)} bytes, but {fault}" in node.log.read_text()
+    doctor = subprocess.run([SESHAT, "doctor", *node.command[1:]], capture_output=True, text=True, check=False).stdout
+    assert file.name in doctor and "has no data" not in doctor
     file.write_bytes(content)
     assert ask(lead(node.start()).port, "MGET", *values)[1] == [("$", value) for value in values.values()]
 

@@ -169,7 +169,7 @@ class Doctor {
     check_data_dir();
     check_ports();
     check_postgres();
-    check_peers();
+    if (!is_data_unreadable_) check_peers();  // only the data knows the members
     check_wal_archive();
     check_leader_is_known();
     check_machine();
@@ -245,6 +245,7 @@ class Doctor {
     const Result<StoppedNodeSummary> node_summary = examine_stopped_node(config_.node.data_dir);
     completed_checks_.push_back("the data in " + config_.node.data_dir);
     add_findings(diagnose(node_summary, config_));
+    is_data_unreadable_ = !node_summary;
     if (!node_summary) return;
     local_node_.cluster_id = node_summary->identity.cluster_id;
     local_node_.incarnation = node_summary->identity.incarnation;
@@ -504,6 +505,7 @@ class Doctor {
   std::vector<std::string> completed_checks_;
   bool is_node_running_ = false;
   bool is_data_dir_access_denied_ = false;
+  bool is_data_unreadable_ = false;
   LocalNodeInfo local_node_;
   std::map<NodeId, NodeInfo> members_;
   ClockProbeResult clock_probe_result_;
