@@ -106,6 +106,22 @@ def test_a_replica_with_damage_gives_way_whoever_finds_it(start_cluster, reader)
     assert ask(cluster.await_writer().port, "GET", "k150") == ("$", values["k150"])
 
 
+def test_a_replica_with_damage_stays_while_its_group_needs_it(start_cluster):
+    cluster = start_cluster(3)
+    node, values = stopped_with_files(cluster)
+    flip_a_bit(node, values["k150"])
+    lead(node.start())
+    lost = next(other for other in cluster.running() if other is not node)
+    log_size = len(node.log.read_text())
+    lost.kill()
+    assert eventually(lambda: "peer is down" in node.log.read_text()[log_size:])
+    assert ask(node.port, "GET", "k150") == ("-", b"ERR storage failure")
+    assert eventually(lambda: "its group needs this node" in node.log.read_text())
+    assert ask(node.port, "SET", "key", 1) == ("+", b"OK")
+    lost.start()
+    assert eventually(lambda: ask(node.port, "GET", "k150") is None, 60, 0.2) and node.process.wait(30) == 1
+
+
 @pytest.mark.parametrize("reader", READERS)
 def test_a_single_node_reports_damage_and_serves_its_other_keys(start_cluster, reader):
     size_bytes, read = READERS[reader]

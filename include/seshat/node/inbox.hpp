@@ -85,17 +85,19 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.refresh_placement();
     });
   }
-  // Stops the node if another voter has the group's data. Otherwise it serves what it can read.
+  // Stops the node if the group can go on without it. Otherwise it serves what it can read.
   void on_damage_found(GroupId group, std::string error_text) override {
     environment_.mailbox.push([this, group, error_text = std::move(error_text)] {
       const std::string reason = "storage failure: group " + std::to_string(group.value) +
                                  " could not be read: " + error_text + ". " + kDamageAdvice;
-      const auto is_other_node = [this](NodeId id) { return id != environment_.local_member.id(); };
+      const auto is_connected_peer = [&member = environment_.local_member](NodeId id) {
+        return id != member.id() && member.is_connected(id);
+      };
       const auto& replicas = environment_.groups.replicas();
       if (replicas.contains(group) &&
-          std::ranges::any_of(replicas.at(group)->raft().configuration().voters, is_other_node))
+          replicas.at(group)->raft().configuration().is_quorum(is_connected_peer))
         return environment_.stop_on_fatal_error(reason, ClusterMember::kUnsafeDataStopMessage);
-      environment_.logger.error("some data is damaged, and no other node has it",
+      environment_.logger.error("some data is damaged, but its group needs this node",
                                 {{"reason", reason}});
     });
   }
