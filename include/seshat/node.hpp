@@ -349,6 +349,7 @@ inline Result<void> Node::initialize() {
   cluster_member_.join_cluster();
   client_store_.start();
   storage_->start(inbox_);
+  inbox_.look_for_original();
   return {};
 }
 

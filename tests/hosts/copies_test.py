@@ -160,8 +160,43 @@ def test_a_container_with_a_random_host_name_restarts_without_a_command(network)
         write_bulk(first, 50)
         node.server.stop(how)
         node.host.unplug()
+        del network.dns.names[node.host.name]
         [node] = await_ready([container(network, name, node).start()])
         assert eventually(lambda name=name: f"{name}:7379" in first.seshat("members").stdout, 30, 0.1)
+
+
+def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(network):
+    [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    [node] = await_ready([container(network, "machine-2").start()])
+    for each in node, first:
+        each.server.stop(signal.SIGTERM)
+    clone = copy_of(node, *node.flags, name="staging")
+    assert first.start() and clone.start().logs("does not answer at machine-2:7379") and not clone.is_ready()
+    await_ready([first, node.start()])
+
+
+@pytest.mark.parametrize("does_original_run", [True, False])
+def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run):
+    [original] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    folder = network.folder / "backups"
+
+    def back_up(node):
+        before = set(folder.glob("*.backup"))
+        assert eventually(lambda: node.seshat("backup", "--once", "--every=1s", "--keep=1", folder) and set(folder.glob("*.backup")) - before, 30, 0.2)
+        return set(folder.glob("*.backup"))
+
+    files = back_up(original)
+    original.server.stop(signal.SIGTERM)
+    clone = copy_of(original, *original.flags)
+    original.data.rename(elsewhere := original.data.with_name("on another machine"))
+    original.data = elsewhere
+    if does_original_run:
+        await_ready([original.start()])
+        assert is_refused(clone, "another process already runs as this node")
+    else:
+        await_ready([clone.start()])
+        assert files < back_up(clone)
+        assert files < (remaining := back_up(clone)) and len(remaining) == 2
 
 
 def stopped_after_a_copy(network, leader, node, *flags):
@@ -177,7 +212,9 @@ def test_an_old_copy_under_another_host_name_does_not_replace_a_container(networ
     [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
     [node] = await_ready([container(network, "3f2a").start()])
     copy = stopped_after_a_copy(network, first, node, *node.flags)
+    del network.dns.names[node.host.name]
     assert copy.start().logs("has an old copy of the data") and not copy.is_ready()
+    network.dns.names[node.host.name] = node.host.ip
     await_ready([first, node.start()])
     assert copy.server.process.wait(30) == 1
 
@@ -185,7 +222,7 @@ def test_an_old_copy_under_another_host_name_does_not_replace_a_container(networ
 def test_relocate_does_not_let_an_old_copy_replace_a_member_that_restarts(network):
     leader, follower, other = leader_first(await_formed(start_three(network)))
     copy = stopped_after_a_copy(network, leader, follower, "--advertise-addr=staging:7379")
-    other.server.kill()  # it forgets how far the member's log went, and accepts the copy at first
+    other.server.kill()  # it forgets how far the member's log went
     other.start()
     assert eventually(lambda: other.host.run("curl", "-f", "localhost:9090/health").returncode == 0, 30, 0.1)
     offline(copy, "relocate", "--yes").check_returncode()
@@ -193,6 +230,18 @@ def test_relocate_does_not_let_an_old_copy_replace_a_member_that_restarts(networ
     assert all(node.logs("has an old copy of the data") for node in (copy.start(), leader, other)) and not copy.is_ready()
     await_ready([leader, other, follower.start()])
     assert "staging" not in leader.seshat("members").stdout
+
+
+def test_a_leader_that_has_restarted_learns_from_its_peer_that_a_copy_is_old(network):
+    witness, follower, leader = leader_first(await_formed(start_three(network)))
+    copy = stopped_after_a_copy(network, witness, follower, "--advertise-addr=staging:7379")
+    leader.server.kill()
+    await_ready([leader.start()])
+    witness.seshat("transfer-leader", str(leader.id)).check_returncode()
+    offline(copy, "relocate", "--yes").check_returncode()
+    network.set_links([copy.host], [witness.host], loss_percent=100)
+    assert all(node.logs("has an old copy of the data") for node in (copy.start(), leader)) and not copy.is_ready()
+    await_ready([leader, witness, follower.start()])
 
 
 def test_a_node_moves_with_one_command_and_its_old_directory_stays_out(network):

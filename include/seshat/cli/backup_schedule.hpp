@@ -124,8 +124,8 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   return Error{error_text};
 }
 
-// Returns the history that the backup at `location` has stored. It is empty if the backup has none,
-// or can't be read. Reads only the beginning of the file.
+// Returns the history that the backup at `location` has stored, or else the log positions of its
+// shards. It is empty if the backup can't be read. Reads only the beginning of the file.
 inline HistorySummary read_backup_history(const std::string& location) {
   Result<backup::InputFile> file = backup::InputFile::open(location);
   if (!file) return {};
@@ -136,7 +136,12 @@ inline HistorySummary read_backup_history(const std::string& location) {
         if (lines.size() >= 2) history = HistorySummary::parse(lines[1]);
         return Result<void>(Error{"the rest is not needed"});
       });
-  return reader ? HistorySummary::parse((*reader)->info().history) : history;
+  if (!reader) return history;
+  const backup::BackupInfo& info = (*reader)->info();
+  if (!info.history.empty()) return HistorySummary::parse(info.history);
+  for (const auto& [shard, index, term] : info.shard_log_positions)
+    history.groups.push_back({GroupId{shard}, false, {Term{term}, Index{index}}});
+  return history;
 }
 
 // Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.

@@ -23,6 +23,7 @@
 // A node without peers can harm only its original's backups and WAL archive. Both check that a
 // writer continues their history (cli/backup_schedule.hpp, sql/postgres/archive.hpp). A copy that
 // writes before its original does passes that check, so it is also refused if it is plainly a copy.
+// If its name leads to another machine, it asks who answers there, and keeps its backups apart.
 //
 // Threads: the loop. No I/O, so the simulator runs the same code.
 #ifndef SESHAT_CLUSTER_COPIES_HPP
@@ -85,11 +86,11 @@ struct DirectoryFacts {
 };
 
 // Returns the address for peers under which a node starts. A guess from the host name replaces the
-// last address only if that was no founder's setting, and no longer leads to this machine. That
-// happens in a container with a random host name.
+// last address only if that was no founder's setting, and DNS no longer knows it. That happens in a
+// container with a random host name. If the name leads to another machine, this may be its clone.
 [[nodiscard]] inline std::string choose_own_addr(
     const DirectoryFacts& directory, const Config::Node& node,
-    const std::function<bool(const std::string& addr)>& leads_to_this_machine) {
+    const std::function<bool(const std::string& addr)>& is_known_to_dns) {
   const std::string& last_addr = directory.identity.addr;
   if (!directory.has_guessed_host(node) || node.advertise_addr == last_addr)
     return node.advertise_addr;
@@ -98,7 +99,7 @@ struct DirectoryFacts {
   const std::map<NodeId, std::string>& founders = directory.identity.origin.initial_members;
   const bool was_configured = founders.size() > 1 && founders.contains(directory.identity.id) &&
                               founders.at(directory.identity.id) == last_addr;
-  return was_configured || leads_to_this_machine(last_addr) ? last_addr : node.advertise_addr;
+  return was_configured || is_known_to_dns(last_addr) ? last_addr : node.advertise_addr;
 }
 
 // Returns why a directory may be a copy, and must not start with the settings `config`. Returns
@@ -136,13 +137,18 @@ struct DirectoryFacts {
   return !is_fork && a.incarnation == b.incarnation && a.run_id != b.run_id;
 }
 
-// Returns whether the process that sent `hello` has started without entries that its member had
-// already committed and synced, according to `earlier_status`.
-[[nodiscard]] inline bool has_older_data(const Hello& hello, const NodeStatus& earlier_status) {
-  std::uint64_t log_length = 0;
-  for (const GroupStatus& group : earlier_status.groups)
-    log_length += std::min(group.commit_index, group.durable_index).value;
-  return hello.run_id != 0 && hello.log_length < log_length;
+// Returns how much of its log the process that sent `hello` had committed and synced at `status`.
+[[nodiscard]] inline ReportedLog reported_log(const Hello& hello, const NodeStatus& status) {
+  ReportedLog log{hello.node_id, hello.incarnation, hello.run_id};
+  for (const GroupStatus& group : status.groups)
+    log.length += std::min(group.commit_index, group.durable_index).value;
+  return log;
+}
+
+// Returns whether the process that sent `hello` has started without entries that its member had.
+[[nodiscard]] inline bool has_older_data(const Hello& hello, const ReportedLog& earlier) {
+  return hello.incarnation == earlier.incarnation && hello.run_id != earlier.run_id &&
+         hello.log_length < earlier.length;
 }
 
 // Turns a membership record of the original cluster into that of its fork, whose members

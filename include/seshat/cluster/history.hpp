@@ -113,7 +113,7 @@ inline bool TermHistory::conflicts_with(raft::Position own_commit, const GroupSt
 // Each word describes a group: its id, 1 if the node is its current leader, the term and the index
 // of the last committed entry, and then the term, index and hash of each TermStart. A regular
 // backup stores such a summary. A later one shows whether a node has the entries of that backup, or
-// is a copy that lacks them (cli/backup_schedule.hpp).
+// is a copy that lacks them (cli/backup_schedule.hpp). The word "clone" may follow.
 struct HistorySummary {
   struct Group {
     GroupId id;
@@ -122,6 +122,7 @@ struct HistorySummary {
     std::vector<TermStart> term_starts = {};  // oldest first
   };
   std::vector<Group> groups;
+  bool may_be_clone = false;  // the node has no peers, and its name leads to another machine
 
   // Parses the result of to_text(). Skips words that it does not understand.
   [[nodiscard]] static HistorySummary parse(std::string_view text);
@@ -134,13 +135,15 @@ struct HistorySummary {
     }
     return copy;
   }
-  // Returns false if this history provably lacks an entry that `earlier` has committed.
+  // Returns false if this history provably lacks an entry that `earlier` has committed, or if only
+  // this one may be that of a clone.
   [[nodiscard]] bool may_continue(const HistorySummary& earlier) const;
 };
 
 inline HistorySummary HistorySummary::parse(std::string_view text) {
   HistorySummary summary;
   for (const std::string_view word : split(text, " ")) {
+    if (word == "clone") summary.may_be_clone = true;
     std::vector<std::uint64_t> numbers;
     const std::vector<std::string_view> fields = split(word, ",");
     for (const std::string_view field : fields) {
@@ -170,10 +173,11 @@ inline std::string HistorySummary::to_text() const {
       append(start.next_entry_hash);
     }
   }
-  return text;
+  return may_be_clone ? text + " clone" : text;
 }
 
 inline bool HistorySummary::may_continue(const HistorySummary& earlier) const {
+  if (may_be_clone && !earlier.may_be_clone) return false;
   return std::ranges::none_of(earlier.groups, [this](const Group& then) {
     const auto now = std::ranges::find(groups, then.id, &Group::id);
     if (now == groups.end()) return false;

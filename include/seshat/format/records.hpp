@@ -550,6 +550,16 @@ struct NodeIdentity {
 
 // ---- The peer channel ---------------------------------------------------------------------------
 
+// How much of its log a member's process has reported as committed and synced (cluster/copies.hpp).
+struct ReportedLog {
+  NodeId node_id;
+  std::uint64_t incarnation = 0;
+  std::uint64_t run_id = 0;
+  std::uint64_t length = 0;  // comparable with Hello::log_length
+
+  friend bool operator==(const ReportedLog&, const ReportedLog&) = default;
+};
+
 // The handshake that opens a stream between nodes. The receiver answers with a HelloReply.
 struct Hello {
   // The range of supported protocol versions. Both sides use the highest common one.
@@ -581,6 +591,8 @@ struct Hello {
   // Peers must find it at its name: one of them has refused it with HelloReply::is_dialer_outdated,
   // or it has a new IP address to which it can't resolve that name.
   bool is_outdated = false;
+  // Since 2.0, only in a HelloReply: what the sender knows of its peers, for one that has restarted.
+  std::vector<ReportedLog> reported_logs = {};
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);

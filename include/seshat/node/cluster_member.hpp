@@ -87,6 +87,8 @@ class ClusterMember final : public Group,
   // Sets the peer network, which is null if the node has no peer port.
   void set_network(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
+  // Returns whether this node has no peers, and its name has come to lead to another machine.
+  [[nodiscard]] bool may_be_clone_of_single_node() const { return may_be_clone_of_single_node_; }
   void start(StartOptions options) override;
   // Registers the local replica of a group. Call it for each group that has started.
   void add_replica(Replica& replica);
@@ -398,7 +400,8 @@ class ClusterMember final : public Group,
   std::optional<std::uint64_t> log_length_at_start_;  // nullopt until all groups are open
   std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
   bool is_own_name_in_doubt_ = false;        // until a peer has found this process at its name
-  bool has_contacted_majority_ = false;      // a majority was reachable at least once
+  bool may_be_clone_of_single_node_ = false;
+  bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
   bool was_removed_ = false;
@@ -478,15 +481,17 @@ inline Result<void> ClusterMember::resolve_origin(
   return {};
 }
 
-// Behind NAT or a proxy, a name never leads to the machine itself. So only a name that once did can
-// be in doubt.
+// Behind NAT or a proxy, a name never leads to the machine itself. So a name is in doubt only if it
+// once did, or if the machine has another host name.
 inline NodeIdentity ClusterMember::settle_at_own_addr(
     const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip) {
   const Config::Node& node = environment_.config.node;
   NodeIdentity identity = directory.identity;
   identity.data_dir = absolute_data_dir(node.data_dir);
   const std::string addr = choose_own_addr(directory, node, [&](const std::string& last_addr) {
-    return find_own_ip && bool(find_own_ip(last_addr, {}));
+    if (!find_own_ip) return false;
+    const Result<std::string> ip = find_own_ip(last_addr, {});
+    return !ip || !ip->empty();
   });
   if (addr != node.advertise_addr)
     logger_.info("keeps its address for peers; seshat relocate changes it", {{"addr", addr}});
@@ -494,14 +499,26 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
   if (addr.empty()) return identity;
   if (std::exchange(identity.addr, addr) != addr) identity.own_ip.clear();
   if (!find_own_ip) return identity;
-  const Result<std::string> ip = find_own_ip(addr, identity.own_ip);
-  is_own_name_in_doubt_ = !ip && !identity.own_ip.empty() && directory.has_peers();
-  if (ip) identity.own_ip = *ip;
+  const bool has_new_host_name = addr != node.advertise_addr && directory.has_peers();
+  const Result<std::string> ip = find_own_ip(addr, has_new_host_name ? "" : identity.own_ip);
+  if (ip && !ip->empty()) {
+    identity.own_ip = *ip;
+    return identity;
+  }
+  if (identity.own_ip.empty() && !has_new_host_name) return identity;
+  is_own_name_in_doubt_ = directory.has_peers();
+  may_be_clone_of_single_node_ = !directory.has_peers() && !ip;
+  const std::string reason = ip ? "DNS does not know its name, " + addr : ip.error().text;
   if (is_own_name_in_doubt_) {
     logger_.warn(
         "this node has a new IP address, and its peers accept it once they find it at its name. If "
         "it is a copy, stop it, and run seshat fork",
-        {{"reason", ip.error().text}});
+        {{"reason", reason}});
+  } else if (may_be_clone_of_single_node_) {
+    logger_.warn(
+        "this node has a new IP address, so its regular backups begin a series of their own. "
+        "Correct its name in DNS or /etc/hosts. If it is a copy, stop it, and run seshat fork",
+        {{"reason", reason}});
   }
   return identity;
 }

@@ -10,6 +10,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <optional>
 #include <string>
 #include <utility>
@@ -34,10 +35,14 @@ class Handshakes {
   void on_peer_up(NodeId peer, const Hello& hello);
   // Handles a peer's refusal of this node's handshake.
   void on_peer_refused(NodeId peer, const HelloReply& refusal_reply);
+  // Stops a node without peers if its original answers at its name. Call it once, at the start.
+  void look_for_original();
 
  private:
   // Returns whether the sender of `hello` has old data, or has asked to be checked.
-  [[nodiscard]] bool is_outdated(const Hello& hello, const std::optional<Hello>& known) const;
+  [[nodiscard]] bool is_outdated(const Hello& hello) const;
+  // Returns the last report of `peer` to this node, or else to a node that has passed it on.
+  [[nodiscard]] std::optional<ReportedLog> last_reported_log(NodeId peer) const;
   void answer(const Hello& hello, const SendReply& send_reply);
   void refuse_outdated(const Hello& hello, const SendReply& send_reply);
   void refuse_copy(const Hello& hello, const SendReply& send_reply);
@@ -49,6 +54,7 @@ class Handshakes {
   const ClusterMember::Environment& environment_ = member_.environment_;
   Membership& membership_ = member_.membership_;
   const Logger& logger_ = member_.logger_;
+  std::map<NodeId, ReportedLog> passed_on_logs_;
 };
 
 // A new process of a connected member is either a copy, or a restart that the old connection has
@@ -57,7 +63,7 @@ class Handshakes {
 // A node that has really moved has all its entries, so `seshat relocate` is no excuse.
 inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply) {
   const std::optional<Hello> known = membership_.peer_hello(hello.node_id);
-  const bool must_answer = is_outdated(hello, known);
+  const bool must_answer = is_outdated(hello);
   const bool is_second =
       known && are_different_runs(*known, hello) && member_.is_connected(hello.node_id);
   if (!must_answer && !is_second) return answer(hello, send_reply);
@@ -78,12 +84,31 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
       timeouts::kCopyCheckMs, on_reply);
 }
 
-inline bool Handshakes::is_outdated(const Hello& hello, const std::optional<Hello>& known) const {
+inline void Handshakes::look_for_original() {
+  if (!member_.may_be_clone_of_single_node() || member_.network() == nullptr) return;
+  const auto on_reply = [this, self = membership_.self()](const Result<CallReply>& reply) {
+    if (!reply || !reply->hello || !are_different_runs(*reply->hello, self)) return;
+    environment_.post([this, addr = self.addr] {
+      stop_as_copy("another process already runs as this node at " + addr);
+    });
+  };
+  member_.network()->send_rpc(membership_.self().addr,
+                              {member_.id(), membership_.cluster_id(), {}, {}, true},
+                              timeouts::kCopyCheckMs, on_reply);
+}
+
+inline bool Handshakes::is_outdated(const Hello& hello) const {
   if (membership_.why_peer_is_refused(hello)) return false;
-  if (hello.is_outdated) return true;
-  const auto* report = member_.peer_statuses_.last_status_report(hello.node_id);
-  return known && are_different_runs(*known, hello) && report != nullptr &&
-         has_older_data(hello, report->status);
+  const std::optional<ReportedLog> earlier = last_reported_log(hello.node_id);
+  return hello.is_outdated || (earlier && has_older_data(hello, *earlier));
+}
+
+inline std::optional<ReportedLog> Handshakes::last_reported_log(NodeId peer) const {
+  const std::optional<Hello> known = membership_.peer_hello(peer);
+  const auto* report = member_.peer_statuses_.last_status_report(peer);
+  if (known && report != nullptr) return reported_log(*known, report->status);
+  const auto passed_on = passed_on_logs_.find(peer);
+  return passed_on == passed_on_logs_.end() ? std::nullopt : std::optional(passed_on->second);
 }
 
 inline void Handshakes::refuse_outdated(const Hello& hello, const SendReply& send_reply) {
@@ -139,7 +164,14 @@ inline void Handshakes::answer(const Hello& hello, const SendReply& send_reply) 
   reply.is_dialer_removed = membership_.is_from_removed_member(hello);
   reply.is_dialer_copy = membership_.is_from_before_relocation(hello);
   if (refusal_reason) log_refused_peer(hello, *refusal_reason);
-  if (!refusal_reason) membership_.on_peer_accepted(hello);
+  if (!refusal_reason) {
+    membership_.on_peer_accepted(hello);
+    for (const auto& [peer, addr] : member_.peer_dial_addrs()) {
+      if (const std::optional<ReportedLog> log = last_reported_log(peer);
+          log && peer != hello.node_id)
+        reply.receiver_hello.reported_logs.push_back(*log);
+    }
+  }
   member_.refresh_peers();  // the peer may be a new member that this node does not dial yet
   send_reply(std::move(reply));
 }
@@ -153,6 +185,10 @@ inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
   }
   membership_.on_peer_accepted(hello);
   membership_.on_accepted_by_peer(peer);
+  for (const ReportedLog& log : hello.reported_logs) {
+    ReportedLog& kept = passed_on_logs_[log.node_id];
+    if (kept.incarnation != log.incarnation || kept.length < log.length) kept = log;
+  }
   // That peer has now found this process at the member's name.
   member_.is_own_name_in_doubt_ = false;
   if (member_.refused_as_outdated_by_.contains(peer)) member_.refused_as_outdated_by_.clear();

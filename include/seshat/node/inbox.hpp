@@ -46,6 +46,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
 
   explicit NodeEventInbox(Environment environment) : environment_(std::move(environment)) {}
 
+  void look_for_original() { handshakes_.look_for_original(); }
+
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
     environment_.mailbox.push_without_wake([this, group, write_id] {

@@ -238,6 +238,7 @@ inline std::uint64_t last_backup_unix_secs(const NodeComponents& node) {
 
 [[nodiscard]] inline HistorySummary summarize_history(const NodeComponents& node) {
   HistorySummary summary;
+  summary.may_be_clone = node.local_member.may_be_clone_of_single_node();
   for (const auto& [id, replica] : node.groups.replicas()) {
     summary.groups.push_back({id, replica->raft().is_leader() && replica->raft().is_current(),
                               replica->commit_position(), replica->history().starts()});

@@ -39,8 +39,8 @@ namespace seshat::peer_detail {
   return can_bind;
 }
 
-// Returns the IP address of this machine to which `addr` (host:port) leads, or else says where it
-// leads. `last_ip` is an earlier result, or empty. While the machine has that, DNS is not asked.
+// Returns the IP address of this machine to which `addr` (host:port) leads, "" if DNS gives none, or
+// an error if it leads to another machine. `last_ip` is an earlier result, or empty. While the machine has that, DNS is not asked.
 [[nodiscard]] inline Result<std::string> find_own_ip(const std::string& addr,
                                                      const std::string& last_ip) {
   if (!last_ip.empty() && is_own_ip(last_ip)) return last_ip;
@@ -50,7 +50,7 @@ namespace seshat::peer_detail {
   std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
   const bool has_answer = answer.wait_for(std::chrono::seconds(1)) == std::future_status::ready;
   const Result<IpAddresses> ips = has_answer ? answer.get() : Result<IpAddresses>(IpAddresses{});
-  if (!ips || ips->empty()) return Error{"DNS does not know its name, " + host};
+  if (!ips || ips->empty()) return std::string();
   if (const auto own = std::ranges::find_if(*ips, is_own_ip); own != ips->end()) return *own;
   return Error{"its name, " + host + ", leads to another machine (" + ips->front() + ")"};
 }

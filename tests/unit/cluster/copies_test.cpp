@@ -17,12 +17,13 @@ struct Directory {  // of node 1
     config.node.is_advertise_addr_guessed = is_guessed;
     return !why_directory_may_be_copy({identity, record, has_raft_state, has_original}, config);
   }
-  [[nodiscard]] std::string addr_for_guess(const std::string& guess, bool last_leads_here) const {
+  [[nodiscard]] std::string addr_for_guess(const std::string& guess,
+                                           bool is_last_name_known) const {
     Config::Node node;
     node.advertise_addr = guess;
     node.is_advertise_addr_guessed = true;
     return choose_own_addr({identity, record, has_raft_state}, node,
-                           [&](const std::string&) { return last_leads_here; });
+                           [&](const std::string&) { return is_last_name_known; });
   }
 
   NodeIdentity identity{NodeId{1}, 7, "cluster"};
@@ -44,7 +45,7 @@ TEST_CASE("a member needs a command if its settings give it another address", "[
   CHECK(directory.starts_at("a.db:7379"));
 }
 
-TEST_CASE("a guess replaces a member's name only if that no longer leads to it", "[cluster]") {
+TEST_CASE("a guess replaces a member's name only if DNS no longer knows that", "[cluster]") {
   Directory directory("a.db:7379", 3);
   CHECK(directory.addr_for_guess("b:7379", true) == "a.db:7379");
   CHECK(directory.addr_for_guess("b:7379", false) == "b:7379");
@@ -89,6 +90,9 @@ TEST_CASE("a history continues another one unless it provably lacks an entry", "
   CHECK(continues("1,1,99,5000,98,4000,1"));  // it has forgotten that term
   CHECK(continues(""));
   CHECK_FALSE(continues("1,1,4,95,4,90,7"));
+  CHECK_FALSE(continues("1,1,4,100,4,90,7 clone"));
+  CHECK(
+      HistorySummary::parse("1,1,4,9 clone").may_continue(HistorySummary::parse("1,1,4,8 clone")));
   CHECK_FALSE(continues("1,0,5,200,4,90,7,5,96,3"));
   CHECK_FALSE(continues("1,0,4,200,4,90,9"));
   CHECK(HistorySummary::parse("1,1,4 1,1,4,x 1,1,4,100,4").groups.empty());
