@@ -97,6 +97,19 @@ def test_large_replies_of_forwarded_writes_are_not_lost(start_cluster, connect):
         assert [client.result() == value for _ in range(7)] == [True] * 7
 
 
+def test_large_replies_reach_a_node_without_a_replica(start_cluster, connect):
+    """It has no log from which it could take them."""
+    cluster, value = start_cluster(4, shards=2, flags=(*STABLE_LEADER, "--storage.memory_mb=8192")), LARGE_VALUE * 10
+    (place, node), *_ = [(place, node) for place, replicas in enumerate(cluster.column("replicas")) for node in cluster.running() if node.id not in replicas]
+    keys = [f"{{{keys_of_shards(2)[place]}}}:{number}" for number in range(50)]
+    loader, clients = connect(cluster.leader(place)), [connect(node) for _ in keys]
+    for key in keys:
+        loader("RPUSH", key, value)
+    for client, key in zip(clients, keys):
+        client.send("LPOP", key)
+    assert [client.result() == value for client in clients] == [True] * len(keys)
+
+
 def test_a_key_expires_between_two_writes_by_the_time_of_the_second(start_cluster, connect):
     client = warm_up(connect(start_cluster(1).leader()))
 

@@ -13,6 +13,7 @@
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/config/memory_budget.hpp"
 #include "seshat/node/backups.hpp"
 #include "seshat/node/coordinator.hpp"
 #include "seshat/node/disks/guard.hpp"
@@ -533,11 +534,22 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     if (!progress) return waiter.on_failed(Refusal::kNotLeader);
     waiter.on_done({Outcome::Kind::kReply, 0, progress->encode()});
   }
+  [[nodiscard]] std::size_t max_unsent_reply_bytes() const override {
+    return memory_budget().clients_mb << 20;
+  }
   [[nodiscard]] bool has_room_for_reply(NodeId to) const override {
     return environment_.local_member.network()->queued_bytes(to, EncodedMessageKind::kRemoteReply) <
            8 << 20;
   }
 
+  [[nodiscard]] MemoryBudget memory_budget() const {
+    return seshat::memory_budget(environment_.config.storage.memory_mb);
+  }
+  // Makes the messages of a script follow the last message that this node has sent directly.
+  void name_preceding_message(Operation& operation) const {
+    if (operation.type == OperationType::kScripts && operation.preceding_message.number == 0)
+      operation.preceding_message = environment_.pubsub_relay.last_sent_message_id();
+  }
   [[nodiscard]] static RequestForwarder::SendResult to_send_result(
       PeerLink::PushResult push_result) {
     if (push_result == PeerLink::PushResult::kQueued) return RequestForwarder::SendResult::kQueued;

@@ -9,7 +9,8 @@
 //             leader refuses writes with kLogFull.
 //             A reply that finds the link to its node full or down waits for the reply timeout. A
 //             large one is replaced by kOutcomeUnknown: the node then takes the outcome from its own
-//             log, or asks again.
+//             log, or asks again. The reply to a write of a node without a replica is the only copy,
+//             so it is replaced only beyond ForwardingHost::max_unsent_reply_bytes().
 // Threads:    the loop.
 #ifndef SESHAT_CLUSTER_FORWARDING_LEADER_SERVICE_HPP
 #define SESHAT_CLUSTER_FORWARDING_LEADER_SERVICE_HPP
@@ -64,6 +65,8 @@ class ForwardingHost {
                          const std::string& /*body*/, Waiter& waiter) {
     waiter.on_failed(Refusal::kNotLeader);
   }
+  // Returns how much memory large replies may take while they wait for room on the links.
+  [[nodiscard]] virtual std::size_t max_unsent_reply_bytes() const { return 0; }
   // Returns whether the send queue to node `to` has room for another reply to a remote read.
   [[nodiscard]] virtual bool has_room_for_reply(NodeId /*to*/) const { return true; }
 
@@ -98,7 +101,7 @@ class LeaderService {
   void tick(std::uint64_t now_ms) {
     recent_outcomes_.tick(now_ms);
     for (auto& [node, replies] : unsent_replies_) {
-      while (!replies.empty() && replies.front().deadline_ms <= now_ms) replies.pop_front();
+      while (!replies.empty() && replies.front().deadline_ms <= now_ms) pop_unsent_reply(replies);
       send_unsent_replies(node, replies);
     }
   }
@@ -223,12 +226,25 @@ class LeaderService {
              protobuf::encode<proto::RpcReply>(RpcReply{reply.id, reply.refusal, reply.reply})});
   }
   void send_unsent_replies(NodeId to, std::deque<UnsentReply>& replies) {
-    while (!replies.empty() &&
-           try_send(to, replies.front().rpc_kind, replies.front().reply) == SendResult::kQueued)
-      replies.pop_front();
+    while (!replies.empty()) {
+      UnsentReply& oldest = replies.front();
+      const SendResult result = try_send(to, oldest.rpc_kind, oldest.reply);
+      if (result == SendResult::kNotSent) return;
+      if (result == SendResult::kQueued) {
+        pop_unsent_reply(replies);
+      } else {
+        unsent_reply_bytes_ -= oldest.reply.reply.size();
+        oldest.reply = {oldest.reply.id, static_cast<std::uint32_t>(Refusal::kReplyTooLarge), {}};
+      }
+    }
+  }
+  void pop_unsent_reply(std::deque<UnsentReply>& replies) {
+    unsent_reply_bytes_ -= replies.front().reply.reply.size();
+    replies.pop_front();
   }
   // Sends `reply` after the unsent replies to the same node.
-  void send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind, ForwardedReply reply);
+  void send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind, ForwardedReply reply,
+                  bool is_only_copy = false);
   void send_refusal(NodeId to, std::optional<EncodedMessageKind> rpc_kind, std::uint64_t id,
                     Refusal refusal) {
     send_reply(to, rpc_kind, {id, static_cast<std::uint32_t>(refusal), {}});
@@ -268,6 +284,8 @@ class LeaderService {
       reply.spans =
           raft_listener_->end_forwarded_trace(incoming.trace, incoming.group, incoming.index);
     const std::optional<EncodedMessageKind> rpc_kind = incoming.rpc_kind;
+    const bool is_only_copy =
+        !incoming.is_read && !raft_of(incoming.group).configuration().has(incoming.from);
     if (incoming.is_running_remote_read)
       std::erase(remote_read_queues_[{request_key.from, request_key.group}].running_reads,
                  &incoming);
@@ -275,7 +293,7 @@ class LeaderService {
         .erase(request_key);  // this deletes `incoming`
     --incoming_request_counts_[{request_key.from, request_key.group}];
     reply.id = request_key.id;
-    send_reply(request_key.from, rpc_kind, std::move(reply));
+    send_reply(request_key.from, rpc_kind, std::move(reply), is_only_copy);
   }
 
   const std::map<GroupId, Replica*>& replicas_;
@@ -291,6 +309,7 @@ class LeaderService {
   std::map<std::pair<NodeId, GroupId>, std::size_t> incoming_request_counts_;
   std::map<std::pair<NodeId, GroupId>, RemoteReadQueue> remote_read_queues_;
   std::map<NodeId, std::deque<UnsentReply>> unsent_replies_;
+  std::size_t unsent_reply_bytes_ = 0;
   // Requests that wait for room in the log; empty queues are erased.
   std::map<GroupId, std::deque<DelayedRequest>> delayed_requests_;
   std::size_t delayed_request_bytes_ = 0;
@@ -301,20 +320,24 @@ class LeaderService {
 // =================================================================================================
 
 inline void LeaderService::send_reply(NodeId to, std::optional<EncodedMessageKind> rpc_kind,
-                                      ForwardedReply reply) {
+                                      ForwardedReply reply, bool is_only_copy) {
   constexpr std::size_t kMaxUnsentReplyBytes = 256;
   const std::uint64_t id = reply.id;
-  const bool is_small = reply.reply.size() + reply.called_commands.size() <= kMaxUnsentReplyBytes;
+  const std::size_t size_bytes = reply.reply.size() + reply.called_commands.size();
+  const bool may_wait =
+      size_bytes <= kMaxUnsentReplyBytes ||
+      (is_only_copy && unsent_reply_bytes_ + size_bytes <= host_.max_unsent_reply_bytes());
   ForwardedReply substitute =
-      is_small ? reply
+      may_wait ? reply
                : ForwardedReply{id, static_cast<std::uint32_t>(Refusal::kOutcomeUnknown), {}};
   std::deque<UnsentReply>& unsent = unsent_replies_[to];
   send_unsent_replies(to, unsent);
   const SendResult result =
       unsent.empty() ? try_send(to, rpc_kind, std::move(reply)) : SendResult::kNotSent;
   if (result == SendResult::kTooLarge) send_refusal(to, rpc_kind, id, Refusal::kReplyTooLarge);
-  if (result == SendResult::kNotSent)
-    unsent.push_back({rpc_kind, std::move(substitute), clock_.now_ms() + reply_timeout_ms_});
+  if (result != SendResult::kNotSent) return;
+  unsent_reply_bytes_ += substitute.reply.size();
+  unsent.push_back({rpc_kind, std::move(substitute), clock_.now_ms() + reply_timeout_ms_});
 }
 
 // The leader has now applied all entries that it had when the query arrived.
