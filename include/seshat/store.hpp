@@ -192,6 +192,9 @@ class Store final : public Storage {
       GroupId group, const std::function<void()>& while_unchanged) override {
     return group_by_id(group).open_view(while_unchanged);
   }
+  [[nodiscard]] std::uint64_t flushed_bytes() const override {
+    return write_behind_flusher_.flushed_bytes();
+  }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk. `read_kind`
   // says which consistency the read needs. If the store can't provide that consistency, all lookups
   // of `work` fail.

@@ -1,6 +1,8 @@
 """A read between two writes runs only on its client's node, and hurts nobody if it is large, slow or fails."""
 
+import contextlib
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
@@ -26,7 +28,8 @@ def warm_up(client):
 def test_a_read_of_a_damaged_value_fails_alone(start_cluster, connect, read):
     cluster = start_cluster(1, flags=())
     node, value = cluster.leader(), LARGE_VALUE[:16_000]
-    connect(node).pipeline([("SET", "damaged", value), ("SET", "intact", 1), ("SCRIPT", "LOAD", GET_SCRIPT), ("SESHAT.COMPACT",)])
+    connect(node).pipeline([("SET", "damaged", value), ("SET", "intact", 1), ("SCRIPT", "LOAD", GET_SCRIPT)])
+    connect(node)("SESHAT.COMPACT")
     node.stop(signal.SIGTERM)
     (blob,) = node.data.glob("rocksdb/*.blob")
     content = bytearray(blob.read_bytes())
@@ -61,6 +64,26 @@ def test_many_clients_of_a_follower_with_little_memory_get_all_large_replies(sta
             assert info(follower)["evicted_clients"] == 0
         assert all(results)
     assert peak_mb(follower.process.pid) < 256
+
+
+@pytest.mark.parametrize("size_bytes", [1000, 400_000])
+def test_a_client_may_send_a_whole_mixed_pipeline_before_it_reads(start_cluster, connect, size_bytes):
+    """If both sides waited for each other, the node would give in only after ten seconds."""
+    client, value, count = connect(start_cluster(1).leader()), LARGE_VALUE[:size_bytes], 30_000_000 // size_bytes
+    started = time.monotonic()
+    assert client.pipeline([("SET", "key", value), ("GET", "key")] * count) == [b"OK", value] * count
+    assert time.monotonic() - started < 10
+
+
+def test_reads_that_wait_for_their_clients_keep_few_old_rows(start_cluster, connect):
+    node = start_cluster(1, flags=(*STABLE_LEADER, "--storage.memory_mb=256")).leader()
+    writer = connect(node)
+    writer("SET", "page", LARGE_VALUE)
+    for number in range(40):
+        with contextlib.suppress(OSError):  # The node may disconnect it.
+            warm_up(connect(node)).send_all([("INCR", number), ("GET", "page")] * 100)
+        writer.pipeline([("SET", f"key:{key}", LARGE_VALUE[:50_000]) for key in range(200)])
+    assert peak_mb(node.process.pid) < 256
 
 
 def test_a_large_reply_shows_the_moment_between_its_writes_to_a_client_that_reads_late(start_cluster, connect):

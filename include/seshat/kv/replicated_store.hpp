@@ -51,6 +51,7 @@ struct ShardView {
   std::shared_ptr<const ShardAccessState> access_state;
   std::uint32_t storage_number = 0;  // of the read's database
   std::uint64_t applied_time_ms = 0;
+  std::uint64_t flushed_bytes = 0;  // see Storage::flushed_bytes(); set only by hold_view()
 };
 
 // A backup that has begun: its id for further calls, and its metadata.
@@ -203,6 +204,8 @@ class ReplicatedStore {
   // The same for a read that runs later. The view becomes empty when the node is destroyed.
   [[nodiscard]] virtual std::shared_ptr<const ShardView> hold_view(GroupId group,
                                                                    std::uint32_t database) = 0;
+  // Returns whether a result of hold_view() may keep so many old rows in memory that it must go.
+  [[nodiscard]] virtual bool is_too_old(const ShardView& /*view*/) const { return false; }
   // Returns whether this node can expect to apply the next writes of the group soon.
   [[nodiscard]] virtual bool can_pause_before_writes(GroupId group) const = 0;
   // Calls `callback` once, just before this node applies `write`, or when it gives up.

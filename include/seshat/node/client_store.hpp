@@ -322,10 +322,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] std::shared_ptr<const ShardView> hold_view(GroupId group,
                                                            std::uint32_t database) override {
     const auto view = std::make_shared<ShardView>(open_view(group, database));
+    view->flushed_bytes = environment_.storage.flushed_bytes();
     held_views_.push_back(view);
     return view;
   }
-  // A follower's entries may stop coming if its disk is low, or if its replica is to move away.
+  // Views share their old rows, so this limits the memory of all views together.
+  [[nodiscard]] bool is_too_old(const ShardView& view) const override {
+    return environment_.storage.flushed_bytes() - view.flushed_bytes >
+           memory_budget().write_behind_mb << 19;
+  }
+  // A follower may stop applying if its disk is low or stalls, or if its replica is to move away.
   [[nodiscard]] bool can_pause_before_writes(GroupId group) const override {
     const Shard& shard = environment_.groups[group];
     if (shard.raft().is_leader()) return true;
@@ -335,7 +341,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         (!shard.replica().is_partially_replicated() ||
          std::ranges::count(routing_table().find_group(group)->replicas, member.id()) != 0);
     return keeps_replica && placement().has_local_replica(group) && shard.is_caught_up() &&
-           !environment_.storage.disk_low() && !is_replication_paused(group) &&
+           !shard.raft().disk_stalled() && !environment_.storage.disk_low() &&
+           !is_replication_paused(group) &&
            !environment_.snapshot_exchange.has_incoming_snapshot(group);
   }
   void pause_before_write(GroupId group, WriteTicket write,

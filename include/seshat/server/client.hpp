@@ -122,16 +122,20 @@ struct Client final : ClientSocket {
            unconsumed_input().size() < kMaxDelayedInputBytes;
   }
   // Returns whether to keep reading from a blocked client (BLPOP). Reading lets the node notice a
-  // disconnect. Any further requests wait in the input buffer.
+  // disconnect. Any further requests wait in the input buffer. The same goes for a client whose
+  // reads wait for room, because it may send everything before it reads a reply.
   //
   // For a TLS client on an I/O thread, reading stops as soon as the buffer holds any input. Another
   // read could reallocate the buffer while the event loop uses it. The node then notices a
   // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
     if (connection.has_possibly_slow_write() && unconsumed_input().empty()) return true;
+    return connection.is_waiting_for_client() || (connection.is_blocked() && !is_input_full());
+  }
+  [[nodiscard]] bool is_input_full() const {
     const bool io_thread_may_reallocate_input = tls && io_thread != nullptr;
-    return connection.is_blocked() &&
-           unconsumed_input().size() < (io_thread_may_reallocate_input ? 1 : kMaxDelayedInputBytes);
+    return unconsumed_input().size() >=
+           (io_thread_may_reallocate_input ? 1 : kMaxDelayedInputBytes);
   }
 
   // Call this only between requests, because their arguments point into the input buffer.
@@ -148,6 +152,10 @@ struct Client final : ClientSocket {
     if (is_reading || is_closed || has_received_eof) return false;
     const bool discards_input = is_lingering || connection.is_closing();
     if (discards_input) input_begin = input_end;
+    if (connection.is_waiting_for_client() && is_input_full()) {
+      connection.stop_waiting_for_client();
+      return false;
+    }
     if (!discards_input && !connection.can_process_input() && !should_read_while_blocked())
       return false;
     if (is_memory_scarce && unconsumed_input().empty()) shrink_input_buffer(*this);

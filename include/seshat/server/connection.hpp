@@ -96,6 +96,12 @@ class Connection {
   [[nodiscard]] bool is_blocked() const {
     return in_flight_requests_.has_blocking_request() || in_flight_requests_.order.is_recovering();
   }
+  // Returns whether a read waits until the client has taken earlier replies.
+  [[nodiscard]] bool is_waiting_for_client() const {
+    return in_flight_requests_.is_waiting_for_client();
+  }
+  // Ends that wait at the next tick. Call it if the node takes no more input from the client.
+  void stop_waiting_for_client() { in_flight_requests_.stop_waiting_for_client(); }
 
   [[nodiscard]] bool is_sending_rdb() const { return executor_.is_sending_rdb(); }
   // Returns whether a write is in flight that may turn out to be slow. It then matters whether the

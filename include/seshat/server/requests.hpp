@@ -478,6 +478,8 @@ class InFlightRequests {
   // Returns whether a read must keep its view, because the client has no room for the reply. If so,
   // resume_deferred_read() is called again.
   [[nodiscard]] bool must_wait_for_client(GroupId group);
+  [[nodiscard]] bool is_waiting_for_client() const { return is_resume_scheduled_; }
+  void stop_waiting_for_client() { client_wait_deadline_ms_ = 0; }
   // Lets the oldest request run, if it is a read that has a view.
   void resume_deferred_read() {
     if (!order.has_deferred_reads()) return;
@@ -876,8 +878,8 @@ inline bool InFlightRequests::defer_retry_if_electing(Request& request) {
   return true;
 }
 
-// A view keeps old rows in memory, and no limit counts them. So if the client has stopped reading,
-// the replies are built after all, and the limits on its output apply.
+// The client may have stopped reading, or may send all its requests before it reads. The replies are
+// then built after all, and the limits on its output apply.
 inline bool InFlightRequests::must_wait_for_client(GroupId group) {
   constexpr std::uint64_t kMaxClientWaitMs = 10'000;
   if (has_room_for_reply(replies.unsent_reply_bytes())) {
@@ -888,6 +890,7 @@ inline bool InFlightRequests::must_wait_for_client(GroupId group) {
   if (!client_wait_deadline_ms_) client_wait_deadline_ms_ = now_ms + kMaxClientWaitMs;
   if (now_ms >= *client_wait_deadline_ms_) return false;
   if (std::exchange(is_resume_scheduled_, true)) return true;
+  host.schedule_connection(session.id);  // so that it keeps reading
   host.store().run_on_shard_change_or_tick(group, while_alive([](InFlightRequests& requests) {
                                              requests.is_resume_scheduled_ = false;
                                              requests.resume_deferred_read();

@@ -341,8 +341,8 @@ inline std::shared_ptr<const OrderedMap> StoreGroup::open_view(
   struct View {
     explicit View(std::shared_ptr<const DataGeneration> current) : generation(std::move(current)) {}
     std::shared_ptr<const DataGeneration> generation;
-    SnapshotMap rows{generation->write_behind_buffer(),
-                     generation->blocking_disk_view().rocksdb_map(), &generation->row_cache()};
+    SnapshotMap rows{generation->write_behind_buffer(), generation->stored_rows(),
+                     &generation->row_cache()};
   };
   while (true) {
     const auto view = std::make_shared<const View>(applied_data.current_generation());

@@ -115,6 +115,8 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
   // keeps overwritten rows in memory, so it is meant for one command. It must not outlive the storage.
   [[nodiscard]] virtual std::shared_ptr<const OrderedMap> open_view(
       GroupId group, const std::function<void()>& while_unchanged) = 0;
+  // Returns the size of all applied changes that have left the memory. An open view may keep them.
+  [[nodiscard]] virtual std::uint64_t flushed_bytes() const { return 0; }
   // Runs `work` with the group's applied data, on a thread that may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;

@@ -71,6 +71,7 @@ class WriteBehindBuffer {
   struct FrozenChanges {
     const RowTable* rows;  // valid until release_frozen_rows()
     Index last_index;      // last log entry whose changes are in `rows`
+    std::size_t size_bytes;
   };
 
   // Atomically moves `changes`, the effects of the log entries up to `last_index`, into the buffer.
@@ -108,7 +109,7 @@ class WriteBehindBuffer {
     std::swap(active_, frozen_);
     frozen_rows_bytes_ = active_rows_bytes_.exchange(0);
     is_flushing_frozen_rows_ = true;
-    return FrozenChanges{&frozen_->rows, last_applied_index_};
+    return FrozenChanges{&frozen_->rows, last_applied_index_, frozen_rows_bytes_};
   }
   // Drops the changes that freeze_active_rows() returned. Call this function, on any thread, once
   // those changes are readable in RocksDB. Their memory is reused for later changes, which saves an

@@ -70,6 +70,8 @@ class WriteBehindFlusher {
   void set_flush_threshold_bytes(std::size_t threshold_bytes) {
     flush_threshold_bytes_ = threshold_bytes;
   }
+  // Returns the size of all changes that were written so far. Any thread may call it.
+  [[nodiscard]] std::uint64_t flushed_bytes() const { return flushed_bytes_; }
   // Returns the buffer size at which to flush, so that the buffer and a running flush together use
   // at most `budget_bytes` of memory.
   [[nodiscard]] static constexpr std::size_t flush_threshold_for_budget(std::size_t budget_bytes) {
@@ -218,6 +220,7 @@ class WriteBehindFlusher {
   Options options_;
   // The buffer size at which a group's changes are written without further delay.
   std::atomic<std::size_t> flush_threshold_bytes_{0};
+  std::atomic<std::uint64_t> flushed_bytes_{0};
   Callbacks callbacks_;
   // Guards the members below, and each group's is_flushing and is_sweeping_pages.
   std::mutex mutex_;
@@ -289,6 +292,7 @@ inline void WriteBehindFlusher::flush_batch_and_notify(
     const WriteBehindBuffer::FrozenChanges& frozen_changes) {
   // Use the rows before write_frozen_changes(), which hands their memory back to the buffer.
   const std::size_t row_count = frozen_changes.rows->size();
+  flushed_bytes_ += frozen_changes.size_bytes;
   if (group.id != kSystemGroup)
     group.page_sweeper.track_garbage_markers(*generation, *frozen_changes.rows);
   rocksdb::Status status =

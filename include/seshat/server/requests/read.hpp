@@ -215,7 +215,7 @@ class ReadRequest : public Request {
   [[nodiscard]] bool try_resume() {
     if (state() == State::kDeferred) {
       if (view_ != nullptr && wait_reason_ != WaitReason::kDisk &&
-          !requests.must_wait_for_client(route.group))
+          (requests.host.store().is_too_old(*view_) || !requests.must_wait_for_client(route.group)))
         read_from_disk();
       return true;
     }
