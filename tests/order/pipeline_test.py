@@ -51,6 +51,26 @@ def test_writes_between_reads_share_syncs(cluster, client):
     assert 0 < info(leader)["store_syncs"] - before < 300 / 5
 
 
+POLL_SCRIPT = "if redis.call('ZCOUNT', KEYS[1], 0, redis.call('TIME')[1]) > 0 then redis.call('ZPOPMIN', KEYS[1]) end"
+
+
+@pytest.mark.parametrize("commands", [[("EVAL", POLL_SCRIPT, 1, "jobs")], [("INCR", "calls"), ("FCALL", "get", 1, "calls")]], ids=["poll", "function"])
+def test_scripts_that_do_not_write_share_syncs(cluster, client, commands):
+    client("FUNCTION", "LOAD", "REPLACE", "#!lua name=reads\nredis.register_function{function_name='get', flags={'no-writes'},"
+           " callback=function(keys) return redis.call('GET', keys[1]) end}")  # fmt: skip
+    client.pipeline(commands * 100)
+    before = info(cluster.leader())["store_syncs"]
+    client.pipeline(commands * 1000)
+    assert info(cluster.leader())["store_syncs"] - before < 1000 / 4
+
+
+def test_a_function_that_its_own_pipeline_replaces_may_write(client):
+    library = "#!lua name=changing\nredis.register_function{function_name='f', flags={%s}, callback=function(keys) return redis.call('%s', keys[1]) end}"
+    client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
+    replies = client.pipeline([("SET", "n", 7), ("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR")), ("FCALL", "f", 1, "n"), ("INCR", "n")])
+    assert replies[2:] == [8, 9]
+
+
 @pytest.mark.parametrize("kind", READS)
 def test_reads_make_no_log_entry(cluster, client, kind):
     leader = cluster.leader()
@@ -80,6 +100,37 @@ def test_pipelined_messages_keep_their_order_across_shards(start_cluster, connec
         client.pipeline([("EVAL", script, 1, keys[number % 3]) for number in range(30)])
         client.pipeline([("EVAL", script, 1, keys[number % 3], text) for number, text in enumerate(texts)])
         assert [subscriber.result()[-1] for _ in texts] == texts
+
+
+@pytest.mark.parametrize("is_pipelined", [False, True])
+def test_the_messages_of_transactions_over_shards_keep_their_order(start_cluster, connect, is_pipelined):
+    nodes, keys = start_cluster(3, shards=3).running(), keys_of_shards(3)
+    client, subscribers = connect(nodes[0]), [connect(node) for node in nodes]
+    for subscriber in subscribers:
+        subscriber("SUBSCRIBE", "news")
+
+    def publish(number, key):
+        return "EVAL", "redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'news', ARGV[1])", 1, key, number
+
+    def send(number):
+        if number % 2 == 0:
+            return [publish(number, keys[number % 3])] if number % 4 else [("PUBLISH", "news", number)]
+        return [("MULTI",), *(publish(number, key) if (number // 2) >> place & 1 or place == number % 3 else ("INCR", key)
+                              for place, key in enumerate(keys)), ("EXEC",)]  # fmt: skip
+
+    units = [send(number) for number in range(100)]
+    for commands in [sum(units, [])] if is_pipelined else units:
+        client.pipeline(commands)
+    sent = [b"%d" % command[-1] for unit in units for command in unit if command[0] in ("EVAL", "PUBLISH")]
+    for subscriber in subscribers:
+        assert [subscriber.result()[-1] for _ in sent] == sent
+
+
+def test_a_pipelined_script_that_publishes_by_chance_has_that_chance(start_cluster, connect):
+    """A shard refuses such a script if its message could overtake another one, and it runs again."""
+    client, keys = connect(start_cluster(1, shards=3).leader()), keys_of_shards(3)
+    script = "redis.call('INCR', KEYS[1]) if math.random() < 0.05 then redis.call('PUBLISH', 'sample', 1) return 1 end return 0"
+    assert 50 < sum(client.pipeline([("EVAL", script, 1, keys[number % 3]) for number in range(2000)])) < 160
 
 
 def test_a_script_that_writes_by_chance_has_that_chance(client):

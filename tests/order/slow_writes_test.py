@@ -41,6 +41,21 @@ def test_the_second_run_of_a_slow_script_draws_the_same_numbers(start_cluster, c
         assert last_index(node) - before == 1 + was_slow
 
 
+def test_a_slow_script_in_a_transaction_over_shards_draws_the_same_numbers(start_cluster, connect):
+    """So exactly the transactions that have needed a second attempt take the slow branch."""
+    node, keys = start_cluster(1, shards=2).leader(), keys_of_shards(2)
+    client = connect(node)
+    client("SET", keys[0], LARGE_VALUE)
+    script = "local n = math.random(1000000000) if n % 2 == 0 then for i = 1, 35 do redis.call('GET', KEYS[1]) end end return n"
+    draw = "EVAL", "return math.random(1000000000)", 1, keys[1]
+    for _ in range(30):
+        before = info(node)["applied_steps"]
+        first, second = client.pipeline([("MULTI",), ("EVAL", script, 1, keys[0]), draw, ("EXEC",)])[-1]
+        client("STRLEN", keys[0])  # It waits until that shard has finished the transaction.
+        assert (info(node)["applied_steps"] - before > FIRST_BUDGET_STEPS / 2) == (first % 2 == 0)
+        assert first != second  # each shard has its own numbers
+
+
 def test_endless_scripts_get_the_whole_limit_only_while_their_clients_wait(start_cluster, connect):
     limit_steps = 5 * FIRST_BUDGET_STEPS
     endless = ("EVAL", "redis.call('INCR', KEYS[1]) while redis.call('GET', KEYS[2]) do end", 2, "counter", "lock")

@@ -328,8 +328,8 @@ struct Operation {
   // The shard also refuses the write if these keys are locked or have moved, because the client's
   // node reads them just before the write. See encode_lock_ids().
   std::string_view deferred_read_keys = {};
-  // If not 0, the write draws the same random numbers as its first attempt, which had this time.
-  std::uint64_t first_attempt_time_ms = 0;
+  // If not 0, the seed of its scripts' random numbers. It is the same in all attempts of a request.
+  std::uint64_t random_seed = 0;
   // The shard refuses the write if it publishes, because the message could overtake an earlier one.
   bool must_not_publish = false;
 

@@ -273,11 +273,8 @@ class Keyspace {
   void set_collection_id_prefix(std::uint64_t prefix) { collection_id_prefix_ = prefix; }
   // Seeds next_random() with a log index, so that all replicas draw the same numbers.
   void seed_random_from(Index entry_index) { random_seed_ = entry_index.value; }
-  // Makes next_random() repeat the numbers of the entry with this index and time.
-  void repeat_random_numbers_of(Index entry_index, std::uint64_t time_ms) {
-    random_seed_ = entry_index.value;
-    random_time_ms_ = time_ms;
-  }
+  // Makes next_random() depend only on `seed`, and not on the entry's index or time.
+  void use_random_seed(std::uint64_t seed) { fixed_random_seed_ = seed; }
   // Makes sure that the scan for expired keys finds keys that expire at `expires_at_ms` or later,
   // even if the scan has already passed that time (kv/expiry.hpp).
   void schedule_expiry_scan(std::uint64_t expires_at_ms) {
@@ -361,6 +358,7 @@ class Keyspace {
   // Publishes a message for a script. After applying this entry, each node delivers the message to
   // its own subscribers.
   void publish(bool is_sharded, std::string_view channel, std::string_view message);
+  [[nodiscard]] bool has_published() const { return has_published_; }
 
   // Records that a read has failed. The changes of this log entry must then be discarded.
   void mark_read_failed() { has_read_failed_ = true; }
@@ -449,7 +447,8 @@ class Keyspace {
   std::uint64_t new_collection_count_ = 0;
   std::uint64_t random_call_count_ = 0;
   std::uint64_t random_seed_ = entry_index_.value;
-  std::optional<std::uint64_t> random_time_ms_;  // nullopt: the time of this entry
+  std::optional<std::uint64_t> fixed_random_seed_;
+  bool has_published_ = false;
   // The high bits of new collection ids, which keep the ids unique across shards.
   std::uint64_t collection_id_prefix_ = 0;
   KeyAccessObserver* key_access_observer_ = nullptr;
@@ -635,6 +634,7 @@ inline void Keyspace::add_write_events(std::optional<std::uint64_t> expires_at_m
 
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view message) {
   add_written_bytes(channel.size() + message.size());
+  has_published_ = true;
   budgeted_rows_.charge_row_overhead({});
   (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
   if (key_event_collector_ != nullptr)
@@ -741,7 +741,7 @@ inline collections::CollectionId Keyspace::new_collection_id(std::string_view ke
 // Returns a pseudo-random number derived from the log entry's index and time, and a call counter.
 inline std::uint64_t Keyspace::next_random() {
   std::uint64_t random_state =
-      random_seed_ * kSplitmix64Step ^ random_time_ms_.value_or(applied_state_.time_ms);
+      fixed_random_seed_.value_or(random_seed_ * kSplitmix64Step ^ applied_state_.time_ms);
   random_state += random_call_count_++ * kSplitmix64Step;
   return splitmix64(random_state);
 }

@@ -410,9 +410,6 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (is_recording_key_move) keyspace.attach_observer(move_change_recorder_);
   if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
-  if (const Operation& operation = decoded_operation_; operation.first_attempt_time_ms != 0)
-    keyspace.repeat_random_numbers_of(operation.first_attempt_index,
-                                      operation.first_attempt_time_ms);
   keyspace.attach_observer(ready_key_reports_);
   keyspace.attach_observer(changed_key_reports_);
   keyspace.attach_observer(key_access_times_);
@@ -659,6 +656,8 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
     max_reply_bytes = std::min(max_reply_bytes, context.options.max_batch_bytes);
   const std::uint64_t max_transaction_memory_bytes =
       context.keyspace.memory_limit_bytes(max_reply_bytes, context.operation.max_memory_bytes);
+  if (const std::uint64_t seed = context.operation.random_seed)
+    context.keyspace.use_random_seed(seed);
   Outcome outcome{Outcome::Kind::kReply, 0, {}};
   std::uint64_t reply_bytes = 0;
   std::uint64_t reply_value_count = 0;
@@ -690,7 +689,7 @@ inline Result<Outcome> KeyValueStateMachine::run_transaction_commands(
                    .detail = context.keyspace.exceeded_limit()};
   }
   counted_reply_bytes_ = reply_bytes;
-  if (!key_event_collector_.has_published_message()) return outcome;
+  if (!context.keyspace.has_published()) return outcome;
   outcome.detail = context.keyspace.entry_index();
   if (!context.operation.must_not_publish) return outcome;
   if (context.options.must_finish_quickly) return detail::too_slow_for_event_loop_error();

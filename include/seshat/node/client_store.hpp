@@ -194,8 +194,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // client normally gets a MOVED redirect.
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     operation.origin = {};  // a retry still has that of its last attempt
-    if (operation.type == OperationType::kScripts && operation.preceding_message.number == 0)
-      operation.preceding_message = environment_.pubsub_relay.last_sent_message_id();
+    name_preceding_message(operation);
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation)) {
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};
@@ -231,6 +230,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   void propose_multi_shard(const Operation& operation, std::uint64_t waited_ms,
                            Waiter& waiter) override {
     Operation operation_within_limits = operation;
+    name_preceding_message(operation_within_limits);
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation_within_limits))
       return waiter.on_failed(Refusal::kRequestTooLarge);
     environment_.write_limits.attach_resource_limits(operation_within_limits);  // for its timeout

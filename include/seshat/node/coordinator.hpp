@@ -89,7 +89,8 @@ class TransactionCoordinator {
         is_connected_(std::move(is_connected)) {}
 
   // Makes one attempt to commit a multi-shard operation, and reports the result to `waiter` as
-  // Replica::propose() does. `waited_ms` is how long the request has already waited.
+  // Replica::propose() does. `waited_ms` is how long the request has already waited. If scripts
+  // have published, Outcome::integer and Outcome::detail are the shard and index of the last one.
   void try_commit(const Operation& operation, std::uint64_t waited_ms, Waiter& waiter) {
     constexpr std::uint64_t kMaxWaitWithoutPriorityMs = 100;
     if (operation.routing_epoch != store_.routing_table().routing_epoch())
@@ -197,9 +198,11 @@ class TransactionCoordinator {
     SplitTransaction split_operation;
     Waiter& waiter;
     CommitPhase phase = CommitPhase::kPreparing;
-    GroupId decision_shard;              // 0 if the attempt only takes locks
-    std::uint64_t lock_priority = 0;     // see node/lock_queue.hpp
-    std::vector<GroupId> locked_shards;  // participants that may hold locks for this attempt
+    GroupId decision_shard;                  // 0 if the attempt only takes locks
+    std::uint64_t lock_priority = 0;         // see node/lock_queue.hpp
+    std::vector<GroupId> locked_shards;      // participants that may hold locks for this attempt
+    std::vector<GroupId> publishing_shards;  // participants whose scripts will publish
+    GroupId last_publishing_shard;
     std::size_t total_reply_bytes = 0;
   };
   using AttemptPtr = std::shared_ptr<CommitAttempt>;
@@ -252,6 +255,7 @@ class TransactionCoordinator {
       return abort(*attempt, outcome_after_abort(*attempt, outcome));
     if (attempt->split_operation.should_abort_all_shards(outcome.reply))
       return abort(*attempt, outcome);
+    if (outcome.detail_as<Index>() != Index{}) attempt->publishing_shards.push_back(shard);
     attempt->total_reply_bytes += outcome.reply.size();
     if (attempt->total_reply_bytes >
         attempt->operation_without_arguments.max_transaction_size_bytes)
@@ -279,7 +283,7 @@ class TransactionCoordinator {
         return on_commit_failed(Refusal::kOutcomeUnknown);
       if (attempt->split_operation.should_abort_all_shards(outcome.reply))
         return abort(*attempt, outcome);
-      on_committed(attempt);
+      publish_in_turn(attempt, attempt->decision_shard, outcome.detail_as<Index>());
     };
     record_commit_step_ticket(
         attempt->decision_shard,
@@ -289,7 +293,33 @@ class TransactionCoordinator {
             proposal_waiters_.create_waiter(on_commit_done, on_commit_failed, true)));
   }
 
-  // Tells all participants that the transaction has committed, and replies to the client. A
+  // Finishes the participants that publish, one after the other, so that each message can name the
+  // one before it (cluster/pubsub/message_order.hpp). The step before has published at `index` of
+  // `shard`, unless that is 0.
+  void publish_in_turn(const AttemptPtr& attempt, GroupId shard, Index index) {
+    PubSubMessageId& last_message = attempt->operation_without_arguments.preceding_message;
+    if (index != Index{}) {
+      last_message = {script_publisher_id(shard), index.value};
+      attempt->last_publishing_shard = shard;
+    }
+    if (attempt->publishing_shards.empty()) return on_committed(attempt);
+    const GroupId next_shard = attempt->publishing_shards.back();
+    attempt->publishing_shards.pop_back();
+    const auto on_done = [=, this](const Outcome& outcome) {
+      std::erase(attempt->locked_shards, next_shard);
+      publish_in_turn(attempt, next_shard, outcome.detail_as<Index>());
+    };
+    const auto on_failed = [=, this](Refusal) { publish_in_turn(attempt, next_shard, {}); };
+    const std::string encoded_step = protobuf::encode<proto::CommitStep>(
+        CommitStep{.kind = Kind::kFinish, .id = attempt->id, .is_committed = true});
+    Operation finish{OperationType::kCommitStep, 0, {encoded_step}};
+    finish.preceding_message = last_message;
+    record_commit_step_ticket(next_shard,
+                              store_.propose(next_shard, std::move(finish),
+                                             proposal_waiters_.create_waiter(on_done, on_failed)));
+  }
+
+  // Tells the other participants that the transaction has committed, and replies to the client. A
   // read-only participant has nothing to apply, so it only releases its locks.
   void on_committed(const AttemptPtr& attempt) {
     const auto shard_has_writes = [&](GroupId shard) {
@@ -298,7 +328,12 @@ class TransactionCoordinator {
     const auto reply_to_client = [attempt](bool is_commit_visible) {
       if (!is_commit_visible)
         return attempt->end_and_get_waiter().on_failed(Refusal::kOutcomeUnknown);
-      attempt->end_and_get_waiter().on_done(attempt->split_operation.merged_outcome());
+      Outcome outcome = attempt->split_operation.merged_outcome();
+      if (attempt->last_publishing_shard != GroupId{}) {
+        outcome.integer = static_cast<std::int64_t>(attempt->last_publishing_shard.value);
+        outcome.detail = Index{attempt->operation_without_arguments.preceding_message.number};
+      }
+      attempt->end_and_get_waiter().on_done(outcome);
     };
     if (attempt->split_operation.is_broadcast())
       return finish_participants(attempt->id, attempt->decision_shard, attempt->locked_shards,
@@ -331,6 +366,7 @@ class TransactionCoordinator {
     operation.arguments = encode_transaction(part.watched_keys, commands, number_text_buffers);
     operation.arguments.insert(operation.arguments.begin(), encoded_step);
     operation.may_wait_for_locks = operation.may_wait_for_locks || shard == attempt.decision_shard;
+    if (operation.random_seed != 0) operation.random_seed += shard.value;
     return store_.propose(shard, std::move(operation), waiter);
   }
 

@@ -226,7 +226,8 @@ struct CommitStepApplier {
     return {Outcome::Kind::kInteger, 0};
   }
 
-  // Ends a prepared transaction: executes it if it has committed, and releases its locks.
+  // Ends a prepared transaction: executes it if it has committed, and releases its locks. If it
+  // publishes, the outcome has the entry's index.
   [[nodiscard]] Result<Outcome> finish_prepared_transaction(const CommitStep& step) {
     const OpenTransaction* prepared_transaction =
         ShardAccessState::find_transaction(access_state_writer->prepared_transactions, step.id);
@@ -240,6 +241,8 @@ struct CommitStepApplier {
     raft::require(ShardAccessState::find_transaction(access_state_writer->prepared_transactions,
                                                      step.id) == nullptr,
                   "a finished transaction keeps its locks");
+    if (keyspace.has_published())
+      return Outcome{.kind = Outcome::Kind::kReply, .detail = keyspace.entry_index()};
     return Outcome{};
   }
 

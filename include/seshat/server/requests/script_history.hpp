@@ -8,6 +8,7 @@
 #ifndef SESHAT_SERVER_REQUESTS_SCRIPT_HISTORY_HPP
 #define SESHAT_SERVER_REQUESTS_SCRIPT_HISTORY_HPP
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <cstdint>
@@ -33,13 +34,18 @@ class ScriptHistory {
     Row& row = rows_[id % kRowCount];
     if (row.id != id) row = {id};
     if (row.missing_read_count != 0) --row.missing_read_count;
-    if (needed_log_entry) row.missing_read_count = kReadsAfterWrite;
+    if (needed_log_entry)
+      row.missing_read_count = std::max(row.missing_read_count, kReadsAfterWrite);
   }
+  // Records that a run has needed a log entry without writing, as after math.random() or TIME. Only
+  // a run as a read shows that, and each one costs a sync. So the next one comes much later.
+  void record_draw(std::size_t id) { rows_[id % kRowCount] = {id, kReadsAfterDraw}; }
 
  private:
   static constexpr std::size_t kRowCount = 4096;
   // A script that has written must only read this many times in a row.
   static constexpr int kReadsAfterWrite = 16;
+  static constexpr int kReadsAfterDraw = 1024;
 
   struct Row {
     std::size_t id = 0;

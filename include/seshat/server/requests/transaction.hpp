@@ -26,6 +26,7 @@
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/script_source.hpp"
+#include "seshat/kv/function_store.hpp"
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/kv/script_store.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -299,27 +300,43 @@ class TransactionExecutor {
   }
 
  private:
-  // Runs EVAL or EVALSHA as its read-only variant, which can be deferred (deferred_reads.hpp).
+  // Runs EVAL, EVALSHA or FCALL as its read-only variant, which can be deferred (deferred_reads.hpp).
   // Returns false unless the script is stored and can't write.
   [[nodiscard]] bool try_run_as_read_only(const Command& command, Args args, const Route& route) {
-    constexpr std::size_t kMaxCheckedBytes = 8 << 10;  // each call checks the source again
-    const bool is_named_by_sha1 = command.name == "evalsha";
-    if ((!is_named_by_sha1 && command.name != "eval") || args[1].size() > kMaxCheckedBytes)
+    const OrderedMap& rows = requests_.host.store().cached_rows(route.group);
+    if (!(command.name == "fcall" ? is_read_only_function(rows, args[1])
+                                  : is_read_only_script(rows, command, args[1])))
       return false;
-    const std::optional<std::string> sha1 =
-        sha1_from_hex(is_named_by_sha1 ? to_lower(args[1]) : sha1_hex(args[1]));
-    std::string source;
-    if (!sha1 ||
-        read_script(requests_.host.store().cached_rows(route.group), *sha1, source) !=
-            Lookup::kFound ||
-        source.size() > kMaxCheckedBytes ||
-        !script_commands::is_proven_read_only(
-            source, script_commands::commands_for_scripts(ClusterVersion::kNewest)))
-      return false;
+    const std::string read_only_name = std::string(command.name) + "_ro";
     std::vector<std::string_view> read_only_args(args.begin(), args.end());
-    read_only_args[0] = is_named_by_sha1 ? "evalsha_ro" : "eval_ro";
+    read_only_args[0] = read_only_name;
     read_executor_.run(*kv::find(read_only_args), read_only_args, route);
     return true;
+  }
+  [[nodiscard]] static bool is_read_only_script(const OrderedMap& rows, const Command& command,
+                                                std::string_view script) {
+    constexpr std::size_t kMaxCheckedBytes = 8 << 10;  // each call checks the source again
+    const bool is_named_by_sha1 = command.name == "evalsha";
+    if ((!is_named_by_sha1 && command.name != "eval") || script.size() > kMaxCheckedBytes)
+      return false;
+    const std::optional<std::string> sha1 =
+        sha1_from_hex(is_named_by_sha1 ? to_lower(script) : sha1_hex(script));
+    std::string source;
+    return sha1 && read_script(rows, *sha1, source) == Lookup::kFound &&
+           source.size() <= kMaxCheckedBytes &&
+           script_commands::is_proven_read_only(
+               source, script_commands::commands_for_scripts(ClusterVersion::kNewest));
+  }
+  // If another client replaces the function by one that writes before it runs, the call fails.
+  [[nodiscard]] bool is_read_only_function(const OrderedMap& rows, std::string_view name) const {
+    const auto may_replace_functions = [](const Request& earlier) {
+      return earlier.access != Request::Access::kRead && earlier.command != nullptr &&
+             (earlier.command->kind == CommandKind::kExec ||
+              earlier.command->name.starts_with("function"));
+    };
+    FoundFunction function;
+    return find_function(rows, name, function) == Lookup::kFound && function.is_read_only() &&
+           requests_.order.find(may_replace_functions) == nullptr;
   }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
@@ -368,6 +385,8 @@ class TransactionExecutor {
       operation.scope = route.scope;
       operation.is_monitored = requests_.host.control().monitor_feed.has_clients();
       operation.tracks_read_keys = requests_.session.tracking.should_track_read_keys();
+      if (requests_.host.store().cluster_version() >= ClusterVersion::k2_0)
+        operation.random_seed = read_executor_.take_random_seed();
     }
     operation.arguments =
         encode_transaction(transaction.watched_keys(), commands, number_arg_storage);

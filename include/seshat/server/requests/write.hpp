@@ -72,7 +72,6 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
       operation.must_not_publish =
           access == Access::kWrite && requests.order.follows_script_in_other_shard(*this);
     }
-    if (route.multi_shard_mask != 0) operation.first_attempt_time_ms = 0;
     operation.deferred_read_keys = {};
     maybe_save_for_retry(operation);
     std::string deferred_read_keys;
@@ -106,8 +105,11 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (publishes_on_apply)
       requests.has_last_script_published = outcome.detail_as<Index>() != Index{};
     if (outcome.detail_as<Index>() != Index{}) {
-      requests.host.control().record_script_publish(route.group, outcome.detail_as<Index>());
-      requests.session.last_message_shard = route.group;
+      const GroupId shard = route.multi_shard_mask == 0
+                                ? route.group
+                                : GroupId{static_cast<std::uint64_t>(outcome.integer)};
+      requests.host.control().record_script_publish(shard, outcome.detail_as<Index>());
+      requests.session.last_message_shard = shard;
     }
     if (!had_no_effect && (requests.is_disconnected || !has_reply)) on_replies_discarded();
     if (requests.is_disconnected) return requests.finish(*this);
@@ -215,7 +217,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   // Returns the client's last message if a script in another shard has published it, or else {}.
   [[nodiscard]] PubSubMessageId last_message_in_other_shard() const {
     const GroupId shard = requests.session.last_message_shard;
-    if (shard == GroupId{} || shard == route.group) return {};
+    if (shard == GroupId{} || (shard == route.group && route.multi_shard_mask == 0)) return {};
     return requests.host.control().last_script_message_id(shard);
   }
   // Describes the request to the RequestOrder.
@@ -330,14 +332,17 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
       if (attempt != nullptr && attempt->has_reached_pause())
         return on_done({.kind = Outcome::Kind::kLimitExceeded, .detail = Outcome::kReplyTooLarge});
       read_executor_ = nullptr;
+      has_script_asked_for_log_ = attempt != nullptr && !attempt->has_met_trouble();
       return restart();
     }
     script_tracking_epoch.reset();  // the attempt has tracked the keys
     on_done(outcome);
   }
-  void record_script_run(bool needed_log_entry) const {
-    if (script_id_ != 0)
-      requests.host.control().script_history.record(script_id_, needed_log_entry);
+  void record_script_run(bool has_written) const {
+    if (script_id_ == 0) return;
+    ScriptHistory& history = requests.host.control().script_history;
+    history.record(script_id_, has_written);
+    if (has_script_asked_for_log_ && !has_written) history.record_draw(script_id_);
   }
 
   // ---- Refusals
@@ -346,8 +351,6 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (!operation || requests.is_disconnected) return on_failed(Refusal::kRetry);
     deferred_reads::cancel(*this, deferral_, std::nullopt);
     if (outcome.was_slow) slow_attempt_index_ = outcome.detail_as<Index>();
-    if (outcome.was_slow && requests.host.store().cluster_version() >= ClusterVersion::k2_0)
-      operation->first_attempt_time_ms = operation->time_ms;
     Index& last_refused_index = requests.last_refused_write_by_shard[route.group];
     last_refused_index = std::max(last_refused_index, outcome.detail_as<Index>());
     retry_operation_later(codec::encode(*operation), slow_attempt_index_
@@ -381,6 +384,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   const bool may_be_slow_;
   ReadExecutor* read_executor_ = nullptr;  // set while the request is expected to only read
   std::size_t script_id_ = 0;
+  bool has_script_asked_for_log_ = false;  // in its run as a read
   // Set for a slow write: the index of its first attempt, or the commit index when it arrived.
   std::optional<Index> slow_attempt_index_;
   const ReadAttempt* read_attempt_ = nullptr;  // set while it runs
