@@ -88,8 +88,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     });
   }
   // Stops the node if the group can go on without it. Otherwise it serves what it can read.
-  void on_damage_found(GroupId group, std::string error_text) override {
-    environment_.mailbox.push([this, group, error_text = std::move(error_text)] {
+  void on_damage_found(GroupId group, const std::string& error_text) override {
+    environment_.mailbox.push([this, group, error_text] {
       const std::string reason = "storage failure: group " + std::to_string(group.value) +
                                  " could not be read: " + error_text + ". " + kDamageAdvice;
       const auto is_connected_peer = [&member = environment_.local_member](NodeId id) {
@@ -103,8 +103,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
                                 {{"reason", reason}});
     });
   }
-  void on_read_error(std::string error_text) override {
-    environment_.mailbox.push([this, error_text = std::move(error_text)] {
+  void on_read_error(const std::string& error_text) override {
+    environment_.mailbox.push([this, error_text] {
       environment_.logger.warn("a read from the disk has failed", {{"reason", error_text}});
     });
   }

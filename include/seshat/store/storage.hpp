@@ -53,9 +53,9 @@ class StoreEvents {
   virtual void on_snapshot_installed(GroupId /*group*/, const AppliedState& /*state*/) {}
   // Reports that a reader has found damaged data of `group`. Only that read fails. Like the next
   // event, it is repeated at most every ten seconds.
-  virtual void on_damage_found(GroupId /*group*/, std::string /*message*/) {}
+  virtual void on_damage_found(GroupId /*group*/, const std::string& /*message*/) {}
   // Reports an error of a read that may pass.
-  virtual void on_read_error(std::string /*message*/) {}
+  virtual void on_read_error(const std::string& /*message*/) {}
   // Reports a fatal error, once. The node must stop: the store writes and reports nothing more.
   virtual void on_storage_failed(std::string message) = 0;
   // Marks the end of a series of on_synced and on_applied calls. This function runs on the thread
