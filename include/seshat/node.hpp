@@ -493,6 +493,7 @@ inline void Node::tick() {
   disk_guard_.tick();
   if (disk_guard_.is_status_dirty()) is_status_dirty_ = true;
   if (clock_.now_ms() >= next_status_report_at_ms_) send_status();
+  inbox_.stop_if_damaged();
 }
 
 inline void Node::tick_replica(Replica& replica) {

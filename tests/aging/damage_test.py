@@ -116,10 +116,10 @@ def test_a_replica_with_damage_stays_while_its_group_needs_it(start_cluster):
     lost.kill()
     assert eventually(lambda: "peer is down" in node.log.read_text()[log_size:])
     assert ask(node.port, "GET", "k150") == ("-", b"ERR storage failure")
-    assert eventually(lambda: "its group needs this node" in node.log.read_text())
+    assert eventually(lambda: "this node stops if the others can go on" in node.log.read_text())
     assert ask(node.port, "SET", "key", 1) == ("+", b"OK")
     lost.start()
-    assert eventually(lambda: ask(node.port, "GET", "k150") is None, 60, 0.2) and node.process.wait(30) == 1
+    assert node.process.wait(30) == 1
 
 
 @pytest.mark.parametrize("reader", READERS)

@@ -14,6 +14,7 @@
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/history_guard.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
+#include "seshat/node/disks/damage_guard.hpp"
 #include "seshat/node/handshakes.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/shard_reports.hpp"
@@ -47,6 +48,10 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   explicit NodeEventInbox(Environment environment) : environment_(std::move(environment)) {}
 
   void look_for_original() { handshakes_.look_for_original(); }
+  void stop_if_damaged() {
+    if (const auto reason = damage_guard_.reason_to_stop(environment_.clock.now_ms()))
+      environment_.stop_on_fatal_error(*reason, ClusterMember::kUnsafeDataStopMessage);
+  }
 
   // ---- StoreEvents
   void on_synced(GroupId group, std::uint64_t write_id) override {
@@ -87,20 +92,13 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       environment_.refresh_placement();
     });
   }
-  // Stops the node if the group can go on without it. Otherwise it serves what it can read.
   void on_damage_found(GroupId group, const std::string& error_text) override {
     environment_.mailbox.push([this, group, error_text] {
       const std::string reason = "storage failure: group " + std::to_string(group.value) +
                                  " could not be read: " + error_text + ". " + kDamageAdvice;
-      const auto is_connected_peer = [&member = environment_.local_member](NodeId id) {
-        return id != member.id() && member.is_connected(id);
-      };
-      const auto& replicas = environment_.groups.replicas();
-      if (replicas.contains(group) &&
-          replicas.at(group)->raft().configuration().is_quorum(is_connected_peer))
-        return environment_.stop_on_fatal_error(reason, ClusterMember::kUnsafeDataStopMessage);
-      environment_.logger.error("some data is damaged, but its group needs this node",
+      environment_.logger.error("some data is damaged; this node stops if the others can go on",
                                 {{"reason", reason}});
+      damage_guard_.on_damage_found(reason);
     });
   }
   void on_read_error(const std::string& error_text) override {
@@ -259,6 +257,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
 
   const Environment environment_;
   Handshakes handshakes_{environment_.local_member};
+  DamageGuard damage_guard_{environment_.groups, environment_.local_member};
 };
 
 }  // namespace seshat

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/node/disks/damage_guard.hpp - stops a node with damaged data, once the others can go on.
+//
+// Until then, the node serves what it can read. One flipped bit must not cost a group its majority.
+//
+// Threads: the event loop only.
+#ifndef SESHAT_NODE_DISKS_DAMAGE_GUARD_HPP
+#define SESHAT_NODE_DISKS_DAMAGE_GUARD_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <utility>
+
+#include "seshat/node/cluster_member.hpp"
+#include "seshat/node/groups.hpp"
+
+namespace seshat {
+
+class DamageGuard {
+ public:
+  DamageGuard(const LocalGroups& groups, const ClusterMember& member)
+      : groups_(groups), member_(member) {}
+
+  void on_damage_found(std::string reason) {
+    reason_ = std::move(reason);
+    for (const auto& [id, replica] : groups_.replicas())
+      commit_indexes_[id] = replica->raft().commit_index();
+  }
+  // Returns why the node must stop now, or nullopt.
+  [[nodiscard]] std::optional<std::string> reason_to_stop(std::uint64_t now_ms) const {
+    const auto can_go_on = [&](const auto& id_and_replica) {
+      const raft::Configuration& members = id_and_replica.second->raft().configuration();
+      return !members.is_voter(member_.id()) || members.is_quorum([&](NodeId node) {
+        return can_store_entries(node, id_and_replica.first, now_ms);
+      });
+    };
+    return reason_ && std::ranges::all_of(groups_.replicas(), can_go_on) ? reason_ : std::nullopt;
+  }
+
+ private:
+  // Returns whether `peer` has disk space, and all that was committed when the damage was found.
+  [[nodiscard]] bool can_store_entries(NodeId peer, GroupId group, std::uint64_t now_ms) const {
+    const std::optional<NodeStatus> status = member_.peer_statuses().recent_status_of(peer, now_ms);
+    if (!status || !member_.can_reach(peer) || status->disk_low || status->is_stopping)
+      return false;
+    const auto replica = std::ranges::find(status->groups, group, &GroupStatus::group);
+    const auto commit_index = commit_indexes_.find(group);
+    return replica != status->groups.end() && !replica->has_lost_acked_entries &&
+           (commit_index == commit_indexes_.end() ||
+            replica->durable_index >= commit_index->second);
+  }
+
+  const LocalGroups& groups_;
+  const ClusterMember& member_;
+  std::optional<std::string> reason_;
+  std::map<GroupId, Index> commit_indexes_;  // when damage was last found
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_NODE_DISKS_DAMAGE_GUARD_HPP
