@@ -75,12 +75,24 @@ def test_a_client_may_send_a_whole_mixed_pipeline_before_it_reads(start_cluster,
     assert time.monotonic() - started < 10
 
 
+def test_clients_that_read_late_get_all_replies_without_sending_more(start_cluster, connect):
+    node = start_cluster(1, flags=(*STABLE_LEADER, "--storage.memory_mb=256", "--node.threads=1")).leader()
+    observer, *clients = (connect(node) for _ in range(5))
+    observer("SET", "page", LARGE_VALUE)
+    for round_number in range(1, 21):
+        for number, client in enumerate(clients):
+            warm_up(client).send_all([("SET", number, round_number), ("GET", "page")] * 100 + [("PING",)])
+        wait_until(lambda: observer("MGET", *range(len(clients))) == [b"%d" % round_number] * len(clients), "all have begun")  # noqa: B023
+        with ThreadPoolExecutor(len(clients)) as pool:
+            assert all(pool.map(lambda client: [client.result() for _ in range(201)] == [b"OK", LARGE_VALUE] * 100 + [b"PONG"], clients))
+
+
 def test_reads_that_wait_for_their_clients_keep_few_old_rows(start_cluster, connect):
     node = start_cluster(1, flags=(*STABLE_LEADER, "--storage.memory_mb=256")).leader()
     writer = connect(node)
     writer("SET", "page", LARGE_VALUE)
     for number in range(40):
-        with contextlib.suppress(OSError):  # The node may disconnect it.
+        with contextlib.suppress(OSError, ErrorReply):  # A node without memory for it refuses or disconnects it.
             warm_up(connect(node)).send_all([("INCR", number), ("GET", "page")] * 100)
         writer.pipeline([("SET", f"key:{key}", LARGE_VALUE[:50_000]) for key in range(200)])
     assert peak_mb(node.process.pid) < 256

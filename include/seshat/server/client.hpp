@@ -130,7 +130,10 @@ struct Client final : ClientSocket {
   // disconnect only after the client is unblocked.
   [[nodiscard]] bool should_read_while_blocked() const {
     if (connection.has_possibly_slow_write() && unconsumed_input().empty()) return true;
-    return connection.is_waiting_for_client() || (connection.is_blocked() && !is_input_full());
+    return must_buffer_input() || (connection.is_blocked() && !is_input_full());
+  }
+  [[nodiscard]] bool must_buffer_input() const {
+    return connection.is_waiting_for_client() && !connection.can_process_input();
   }
   [[nodiscard]] bool is_input_full() const {
     const bool io_thread_may_reallocate_input = tls && io_thread != nullptr;
@@ -152,7 +155,7 @@ struct Client final : ClientSocket {
     if (is_reading || is_closed || has_received_eof) return false;
     const bool discards_input = is_lingering || connection.is_closing();
     if (discards_input) input_begin = input_end;
-    if (connection.is_waiting_for_client() && is_input_full()) {
+    if (!discards_input && must_buffer_input() && is_input_full()) {
       connection.stop_waiting_for_client();
       return false;
     }
