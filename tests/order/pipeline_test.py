@@ -55,8 +55,8 @@ POLL_SCRIPT = "if redis.call('ZCOUNT', KEYS[1], 0, redis.call('TIME')[1]) > 0 th
 
 
 @pytest.mark.parametrize("commands", [[("EVAL", POLL_SCRIPT, 1, "jobs")], [("INCR", "calls"), ("FCALL", "get", 1, "calls")]], ids=["poll", "function"])
-def test_scripts_that_do_not_write_share_syncs(cluster, client, commands):
-    client("FUNCTION", "LOAD", "REPLACE", "#!lua name=reads\nredis.register_function{function_name='get', flags={'no-writes'},"
+def test_scripts_that_do_not_write_share_syncs(cluster, client, connect, commands):
+    connect(cluster.leader())("FUNCTION", "LOAD", "REPLACE", "#!lua name=reads\nredis.register_function{function_name='get', flags={'no-writes'},"
            " callback=function(keys) return redis.call('GET', keys[1]) end}")  # fmt: skip
     client.pipeline(commands * 100)
     before = info(cluster.leader())["store_syncs"]
@@ -64,11 +64,15 @@ def test_scripts_that_do_not_write_share_syncs(cluster, client, commands):
     assert info(cluster.leader())["store_syncs"] - before < 1000 / 4
 
 
-def test_a_function_that_its_own_pipeline_replaces_may_write(client):
+def test_a_function_that_its_own_client_replaces_may_write(client):
     library = "#!lua name=changing\nredis.register_function{function_name='f', flags={%s}, callback=function(keys) return redis.call('%s', keys[1]) end}"
     client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
     replies = client.pipeline([("SET", "n", 7), ("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR")), ("FCALL", "f", 1, "n"), ("INCR", "n")])
     assert replies[2:] == [8, 9]
+    for _ in range(50):
+        client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
+        client("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR"))
+        assert client.pipeline([("SET", "n", 7), ("FCALL", "f", 1, "n"), ("INCR", "n")])[1:] == [8, 9]
 
 
 @pytest.mark.parametrize("kind", READS)

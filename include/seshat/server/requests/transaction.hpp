@@ -327,16 +327,12 @@ class TransactionExecutor {
            script_commands::is_proven_read_only(
                source, script_commands::commands_for_scripts(ClusterVersion::kNewest));
   }
-  // If another client replaces the function by one that writes before it runs, the call fails.
+  // The local rows may lag. So if another client has just replaced the function by one that
+  // writes, the call fails without an effect.
   [[nodiscard]] bool is_read_only_function(const OrderedMap& rows, std::string_view name) const {
-    const auto may_replace_functions = [](const Request& earlier) {
-      return earlier.access != Request::Access::kRead && earlier.command != nullptr &&
-             (earlier.command->kind == CommandKind::kExec ||
-              earlier.command->name.starts_with("function"));
-    };
     FoundFunction function;
-    return find_function(rows, name, function) == Lookup::kFound && function.is_read_only() &&
-           requests_.order.find(may_replace_functions) == nullptr;
+    return !has_changed_functions_ && find_function(rows, name, function) == Lookup::kFound &&
+           function.is_read_only();
   }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
@@ -359,7 +355,7 @@ class TransactionExecutor {
   // outlive it.
   [[nodiscard]] Operation build_log_operation(const TransactionQueue& transaction,
                                               const Route& route,
-                                              std::vector<std::string>& number_arg_storage) const {
+                                              std::vector<std::string>& number_arg_storage) {
     const kv::Limits& limits = requests_.host.limits();
     std::vector<CommandInDatabase> commands;
     std::uint32_t database = requests_.session.database;
@@ -372,6 +368,8 @@ class TransactionExecutor {
       if (!command->accesses_keys()) continue;
       commands.push_back({database, &queued_args});
       has_scripts = has_scripts || command->has_flag(kScripting);
+      if (command->is_write() && command->name.starts_with("function"))
+        has_changed_functions_ = true;
     }
     Operation operation;
     operation.type = has_scripts ? OperationType::kScripts : OperationType::kTransaction;
@@ -408,6 +406,7 @@ class TransactionExecutor {
 
   InFlightRequests& requests_;
   ReadExecutor& read_executor_;
+  bool has_changed_functions_ = false;
 };
 
 }  // namespace seshat
