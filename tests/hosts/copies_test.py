@@ -165,19 +165,22 @@ def test_a_container_with_a_random_host_name_restarts_without_a_command(network)
         assert eventually(lambda name=name: f"{name}:7379" in first.seshat("members").stdout, 30, 0.1)
 
 
-def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(network):
+@pytest.mark.parametrize("dns_delay_s", [0, 1.5])
+def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(network, dns_delay_s):
     [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
     [node] = await_ready([container(network, "machine-2").start()])
     for each in node, first:
         each.server.stop(signal.SIGTERM)
     clone = copy_of(node, *node.flags, name="staging")
+    network.dns.delay_s = dns_delay_s
     assert first.start() and clone.start().logs("does not answer at machine-2:7379") and not clone.is_ready()
     await_ready([first, node.start()])
 
 
 @pytest.mark.parametrize("does_original_run", [True, False])
-def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run):
-    [original] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+@pytest.mark.parametrize("flags", [(), ("--advertise-addr=machine-1:7379",)], ids=["guessed", "configured"])
+def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run, flags):
+    [original] = await_formed([Node(network, 1, *flags, name="machine-1").start()])
     folder = network.folder / "backups"
 
     def back_up(node):
@@ -187,7 +190,7 @@ def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run):
 
     files = back_up(original)
     original.server.stop(signal.SIGTERM)
-    clone = copy_of(original, *original.flags)
+    clone = copy_of(original, *flags, name="staging")
     original.data.rename(elsewhere := original.data.with_name("on another machine"))
     original.data = elsewhere
     if does_original_run:

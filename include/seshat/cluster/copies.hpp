@@ -76,6 +76,11 @@ struct DirectoryFacts {
       return member.first != identity.id && member.second.state != MemberState::kRemoved;
     });
   }
+  [[nodiscard]] bool could_harm_original() const {
+    if (has_peers()) return true;
+    const std::optional<HostPort> last_addr = split_host_port(identity.addr);
+    return record.last_backup_at_ms != 0 && last_addr && !is_loopback_host(last_addr->host);
+  }
   [[nodiscard]] bool is_unused() const { return identity.cluster_id.empty() && !has_raft_state; }
   // Returns whether the settings `node` differ from the last start at most by the machine's name.
   [[nodiscard]] bool has_guessed_host(const Config::Node& node) const {
@@ -95,7 +100,7 @@ struct DirectoryFacts {
   if (!directory.has_guessed_host(node) || node.advertise_addr == last_addr)
     return node.advertise_addr;
   if (is_short_form_of(node.advertise_addr, last_addr)) return last_addr;
-  if (!directory.has_peers() || directory.is_unused()) return node.advertise_addr;
+  if (!directory.could_harm_original() || directory.is_unused()) return node.advertise_addr;
   const std::map<NodeId, std::string>& founders = directory.identity.origin.initial_members;
   const bool was_configured = founders.size() > 1 && founders.contains(directory.identity.id) &&
                               founders.at(directory.identity.id) == last_addr;

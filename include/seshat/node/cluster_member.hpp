@@ -490,7 +490,7 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
   identity.data_dir = absolute_data_dir(node.data_dir);
   const std::string addr = choose_own_addr(directory, node, [&](const std::string& last_addr) {
     if (!find_own_ip) return false;
-    const Result<std::string> ip = find_own_ip(last_addr, {});
+    const Result<std::string> ip = find_own_ip(last_addr, {}, true);
     return !ip || !ip->empty();
   });
   if (addr != node.advertise_addr)
@@ -499,13 +499,15 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
   if (addr.empty()) return identity;
   if (std::exchange(identity.addr, addr) != addr) identity.own_ip.clear();
   if (!find_own_ip) return identity;
-  const bool has_new_host_name = addr != node.advertise_addr && directory.has_peers();
-  const Result<std::string> ip = find_own_ip(addr, has_new_host_name ? "" : identity.own_ip);
+  const bool has_new_host_name = addr != node.advertise_addr && directory.could_harm_original();
+  const bool can_be_in_doubt = has_new_host_name || !identity.own_ip.empty();
+  const Result<std::string> ip =
+      find_own_ip(addr, has_new_host_name ? "" : identity.own_ip, can_be_in_doubt);
   if (ip && !ip->empty()) {
     identity.own_ip = *ip;
     return identity;
   }
-  if (identity.own_ip.empty() && !has_new_host_name) return identity;
+  if (!can_be_in_doubt) return identity;
   is_own_name_in_doubt_ = directory.has_peers();
   may_be_clone_of_single_node_ = !directory.has_peers() && !ip;
   const std::string reason = ip ? "DNS does not know its name, " + addr : ip.error().text;
@@ -517,7 +519,8 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
   } else if (may_be_clone_of_single_node_) {
     logger_.warn(
         "this node has a new IP address, so its regular backups begin a series of their own. "
-        "Correct its name in DNS or /etc/hosts. If it is a copy, stop it, and run seshat fork",
+        "Correct its name in DNS or /etc/hosts, or run seshat relocate. If it is a copy, stop it, "
+        "and run seshat fork",
         {{"reason", reason}});
   }
   return identity;

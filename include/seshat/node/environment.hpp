@@ -73,8 +73,8 @@ struct NodeEnvironment {
   // Keys move between shards in chunks of about this size. Each chunk is one log entry.
   std::size_t move_chunk_bytes = 256 << 10;
   // Checks that the node's name leads to this machine (peer/own_address.hpp); empty: no check.
-  using FindOwnIpFunction =
-      std::function<Result<std::string>(const std::string& addr, const std::string& last_ip)>;
+  using FindOwnIpFunction = std::function<Result<std::string>(
+      const std::string& addr, const std::string& last_ip, bool is_patient)>;
   FindOwnIpFunction find_own_ip = {};
 };
 

@@ -5,7 +5,7 @@
 // original. An old line in /etc/hosts looks the same, so the answer is only a hint: it makes the
 // peers look for the node themselves (cluster/copies.hpp).
 //
-// Threads: any. It may wait for DNS for a second.
+// Threads: any. It may wait for DNS for ten seconds.
 #ifndef SESHAT_PEER_OWN_ADDRESS_HPP
 #define SESHAT_PEER_OWN_ADDRESS_HPP
 
@@ -39,17 +39,21 @@ namespace seshat::peer_detail {
   return can_bind;
 }
 
-// Returns the IP address of this machine to which `addr` (host:port) leads, "" if DNS gives none, or
-// an error if it leads to another machine. `last_ip` is an earlier result, or empty. While the machine has that, DNS is not asked.
+// Returns the IP address of this machine to which `addr` (host:port) leads, or "" if DNS says that
+// there is no such name. Returns an error if the name leads to another machine, or DNS does not say.
+// `last_ip` is an earlier result, or empty. While the machine has that, DNS is not asked.
 [[nodiscard]] inline Result<std::string> find_own_ip(const std::string& addr,
-                                                     const std::string& last_ip) {
+                                                     const std::string& last_ip, bool is_patient) {
   if (!last_ip.empty() && is_own_ip(last_ip)) return last_ip;
   const std::string host = split_host_port(addr).value_or(HostPort{}).host;
   std::packaged_task<Result<IpAddresses>()> lookup([host] { return resolve_host(host); });
   std::future<Result<IpAddresses>> answer = lookup.get_future();
   std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
-  const bool has_answer = answer.wait_for(std::chrono::seconds(1)) == std::future_status::ready;
-  const Result<IpAddresses> ips = has_answer ? answer.get() : Result<IpAddresses>(IpAddresses{});
+  if (answer.wait_for(std::chrono::seconds(is_patient ? 10 : 1)) != std::future_status::ready)
+    return Error{"DNS gives no answer for its name, " + host};
+  const Result<IpAddresses> ips = answer.get();
+  if (!ips && ips.error().text == ::gai_strerror(EAI_AGAIN))
+    return Error{"DNS gives no answer for its name, " + host};
   if (!ips || ips->empty()) return std::string();
   if (const auto own = std::ranges::find_if(*ips, is_own_ip); own != ips->end()) return *own;
   return Error{"its name, " + host + ", leads to another machine (" + ips->front() + ")"};
