@@ -69,8 +69,9 @@ def test_a_function_that_its_own_client_replaces_may_write(client):
     client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
     replies = client.pipeline([("SET", "n", 7), ("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR")), ("FCALL", "f", 1, "n"), ("INCR", "n")])
     assert replies[2:] == [8, 9]
-    for _ in range(50):
+    for _ in range(100):
         client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
+        client.pipeline([("FCALL", "f", 1, "n")] * 20)  # The node learns that it only reads.
         client("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR"))
         assert client.pipeline([("SET", "n", 7), ("FCALL", "f", 1, "n"), ("INCR", "n")])[1:] == [8, 9]
 
