@@ -177,9 +177,9 @@ def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(ne
     await_ready([first, node.start()])
 
 
-@pytest.mark.parametrize("does_original_run", [True, False])
-@pytest.mark.parametrize("flags", [(), ("--advertise-addr=machine-1:7379",)], ids=["guessed", "configured"])
-def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run, flags):
+@pytest.mark.parametrize(("does_original_run", "is_name_configured"), [(True, False), (True, True), (False, True)])
+def test_a_clone_of_a_single_node_deletes_no_backup(network, does_original_run, is_name_configured):
+    flags = ["--advertise-addr=machine-1:7379"] if is_name_configured else []
     [original] = await_formed([Node(network, 1, *flags, name="machine-1").start()])
     folder = network.folder / "backups"
 

@@ -23,7 +23,7 @@
 // A node without peers can harm only its original's backups and WAL archive. Both check that a
 // writer continues their history (cli/backup_schedule.hpp, sql/postgres/archive.hpp). A copy that
 // writes before its original does passes that check, so it is also refused if it is plainly a copy.
-// If its name leads to another machine, it asks who answers there, and keeps its backups apart.
+// If its name has changed or leads to another machine, it asks who answers at that name.
 //
 // Threads: the loop. No I/O, so the simulator runs the same code.
 #ifndef SESHAT_CLUSTER_COPIES_HPP
@@ -76,11 +76,6 @@ struct DirectoryFacts {
       return member.first != identity.id && member.second.state != MemberState::kRemoved;
     });
   }
-  [[nodiscard]] bool could_harm_original() const {
-    if (has_peers()) return true;
-    const std::optional<HostPort> last_addr = split_host_port(identity.addr);
-    return record.last_backup_at_ms != 0 && last_addr && !is_loopback_host(last_addr->host);
-  }
   [[nodiscard]] bool is_unused() const { return identity.cluster_id.empty() && !has_raft_state; }
   // Returns whether the settings `node` differ from the last start at most by the machine's name.
   [[nodiscard]] bool has_guessed_host(const Config::Node& node) const {
@@ -100,7 +95,7 @@ struct DirectoryFacts {
   if (!directory.has_guessed_host(node) || node.advertise_addr == last_addr)
     return node.advertise_addr;
   if (is_short_form_of(node.advertise_addr, last_addr)) return last_addr;
-  if (!directory.could_harm_original() || directory.is_unused()) return node.advertise_addr;
+  if (!directory.has_peers() || directory.is_unused()) return node.advertise_addr;
   const std::map<NodeId, std::string>& founders = directory.identity.origin.initial_members;
   const bool was_configured = founders.size() > 1 && founders.contains(directory.identity.id) &&
                               founders.at(directory.identity.id) == last_addr;

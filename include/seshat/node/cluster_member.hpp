@@ -401,6 +401,7 @@ class ClusterMember final : public Group,
   std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
   bool is_own_name_in_doubt_ = false;        // until a peer has found this process at its name
   bool may_be_clone_of_single_node_ = false;
+  std::string addr_of_original_;  // where the original would answer if this single node is a clone
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
@@ -497,9 +498,11 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
     logger_.info("keeps its address for peers; seshat relocate changes it", {{"addr", addr}});
   membership_.set_own_addr(addr);
   if (addr.empty()) return identity;
+  if (!directory.has_peers() && directory.record.last_backup_at_ms != 0 && identity.addr != addr)
+    addr_of_original_ = identity.addr;
   if (std::exchange(identity.addr, addr) != addr) identity.own_ip.clear();
   if (!find_own_ip) return identity;
-  const bool has_new_host_name = addr != node.advertise_addr && directory.could_harm_original();
+  const bool has_new_host_name = addr != node.advertise_addr && directory.has_peers();
   const bool can_be_in_doubt = has_new_host_name || !identity.own_ip.empty();
   const Result<std::string> ip =
       find_own_ip(addr, has_new_host_name ? "" : identity.own_ip, can_be_in_doubt);
@@ -517,6 +520,7 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
         "it is a copy, stop it, and run seshat fork",
         {{"reason", reason}});
   } else if (may_be_clone_of_single_node_) {
+    addr_of_original_ = addr;
     logger_.warn(
         "this node has a new IP address, so its regular backups begin a series of their own. "
         "Correct its name in DNS or /etc/hosts, or run seshat relocate. If it is a copy, stop it, "

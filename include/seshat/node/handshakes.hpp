@@ -85,14 +85,14 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
 }
 
 inline void Handshakes::look_for_original() {
-  if (!member_.may_be_clone_of_single_node() || member_.network() == nullptr) return;
+  if (member_.addr_of_original_.empty() || member_.network() == nullptr) return;
   const auto on_reply = [this, self = membership_.self()](const Result<CallReply>& reply) {
     if (!reply || !reply->hello || !are_different_runs(*reply->hello, self)) return;
-    environment_.post([this, addr = self.addr] {
-      stop_as_copy("another process already runs as this node at " + addr);
+    environment_.post([this] {
+      stop_as_copy("another process already runs as this node at " + member_.addr_of_original_);
     });
   };
-  member_.network()->send_rpc(membership_.self().addr,
+  member_.network()->send_rpc(member_.addr_of_original_,
                               {member_.id(), membership_.cluster_id(), {}, {}, true},
                               timeouts::kCopyCheckMs, on_reply);
 }
