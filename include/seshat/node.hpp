@@ -594,6 +594,7 @@ inline void Node::send_status() {
   NodeStatus status = node_info::node_status_of(status_view_.components());
   status.max_memory_per_write_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
+  status.is_damaged = inbox_.is_damaged();
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = move_runner_.outgoing_move_report();
   status.disk_bytes_for_moves = move_runner_.local_usable_disk_bytes();

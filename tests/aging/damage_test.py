@@ -122,6 +122,25 @@ def test_a_replica_with_damage_stays_while_its_group_needs_it(start_cluster):
     assert node.process.wait(30) == 1
 
 
+def test_two_damaged_replicas_do_not_leave_the_group_to_each_other(start_cluster):
+    cluster = start_cluster(3)
+    first, values = stopped_with_files(cluster)
+    second = lead(cluster.nodes[2])
+    ask(second.port, "SESHAT.COMPACT")
+    second.stop(signal.SIGTERM)
+    for node in first, second:
+        flip_a_bit(node, values["k150"])
+        node.start()
+    await_writer([first, second, cluster.nodes[3]])
+    cluster.nodes[3].kill()
+    for node in first, second:
+        assert ask(lead(node).port, "GET", "k150") == ("-", b"ERR storage failure")
+    lead(cluster.nodes[3].start())
+    with pytest.raises(subprocess.TimeoutExpired):  # Nothing shows that a node has decided to stay.
+        first.process.wait(5)
+    assert second.runs() and ask(cluster.await_writer().port, "SET", "key", 1) == ("+", b"OK")
+
+
 @pytest.mark.parametrize("reader", READERS)
 def test_a_single_node_reports_damage_and_serves_its_other_keys(start_cluster, reader):
     size_bytes, read = READERS[reader]

@@ -717,6 +717,7 @@ struct NodeStatus {
   std::uint64_t free_disk_bytes = 0;
   std::uint64_t disk_reserve_bytes = 0;    // the setting limits.min_free_disk_mb
   std::vector<NodeId> stalled_peers = {};  // since 1.2: see Network::stalled_peers()
+  bool is_damaged = false;                 // since 2.0: see node/disks/damage_guard.hpp
 
   [[nodiscard]] bool is_fit_to_lead() const {
     return !is_stopping && !disk_low && !is_partially_partitioned && !disk_has_stalled;

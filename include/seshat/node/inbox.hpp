@@ -48,6 +48,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   explicit NodeEventInbox(Environment environment) : environment_(std::move(environment)) {}
 
   void look_for_original() { handshakes_.look_for_original(); }
+  [[nodiscard]] bool is_damaged() const { return damage_guard_.is_damaged(); }
   void stop_if_damaged() {
     if (const auto reason = damage_guard_.reason_to_stop(environment_.clock.now_ms()))
       environment_.stop_on_fatal_error(*reason, ClusterMember::kUnsafeDataStopMessage);
@@ -98,7 +99,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
                                  " could not be read: " + error_text + ". " + kDamageAdvice;
       environment_.logger.error("some data is damaged; this node stops if the others can go on",
                                 {{"reason", reason}});
-      damage_guard_.on_damage_found(reason);
+      damage_guard_.on_damage_found(reason, environment_.clock.now_ms());
     });
   }
   void on_read_error(const std::string& error_text) override {
