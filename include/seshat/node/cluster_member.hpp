@@ -523,8 +523,7 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
     addr_of_original_ = addr;
     logger_.warn(
         "this node has a new IP address, so its regular backups begin a series of their own. "
-        "Correct its name in DNS or /etc/hosts, or run seshat relocate. If it is a copy, stop it, "
-        "and run seshat fork",
+        "Correct its name in DNS or /etc/hosts. If it is a copy, stop it, and run seshat fork",
         {{"reason", reason}});
   }
   return identity;
