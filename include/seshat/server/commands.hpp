@@ -21,6 +21,7 @@
 #include "seshat/server/commands/acl.hpp"
 #include "seshat/server/commands/admin.hpp"
 #include "seshat/server/commands/client.hpp"
+#include "seshat/server/commands/cluster.hpp"
 #include "seshat/server/commands/connection.hpp"
 #include "seshat/server/commands/docs.hpp"
 #include "seshat/server/commands/info.hpp"
@@ -35,11 +36,11 @@ namespace server_detail {
 
 template <class = void>
 [[nodiscard]] const CommandIndex& command_index() {
-  static const CommandIndex kIndex({kv::commands(), acl_commands::kCommands,
-                                    admin_commands::kCommands, client_commands::kCommands,
-                                    command_docs::kCommands, connection_commands::kCommands,
-                                    info_commands::kCommands, operator_commands::kCommands,
-                                    pubsub_commands::kCommands, sentinel_commands::kCommands});
+  static const CommandIndex kIndex(
+      {kv::commands(), acl_commands::kCommands, admin_commands::kCommands,
+       client_commands::kCommands, cluster_commands::kCommands, command_docs::kCommands,
+       connection_commands::kCommands, info_commands::kCommands, operator_commands::kCommands,
+       pubsub_commands::kCommands, sentinel_commands::kCommands});
   return kIndex;
 }
 
