@@ -49,6 +49,7 @@
 #include "seshat/base/text.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/mistakes.hpp"
+#include "seshat/config/old_settings.hpp"
 #include "seshat/config/rules.hpp"
 #include "seshat/version.hpp"
 
@@ -131,7 +132,7 @@ inline constexpr auto kValuelessFlags = std::to_array<ValuelessFlag>({
     {"--help", "print this help and exit", ConfigLoadResult::Action::kShowHelp},
     {"--version", "print the version and exit", ConfigLoadResult::Action::kShowVersion},
     {"--check-config", "check the configuration and exit", ConfigLoadResult::Action::kCheckConfig},
-    {"--applications", "keys up to 8 KB, values up to 16 MB, and any client on any node",
+    {"--applications", "keys up to 8 KB, values up to 16 MB, and each node is one Redis server",
      ConfigLoadResult::Action::kRun, "node.profile", "applications"},
 });
 
@@ -178,7 +179,7 @@ namespace detail {
   };
   const auto found = std::ranges::find_if(setting_definitions(), has_this_flag);
   if (found != setting_definitions().end()) return &*found;
-  return flag.starts_with("--") ? find_setting(flag.substr(2)) : nullptr;
+  return flag.starts_with("--") ? find_current_or_old_setting(flag.substr(2)) : nullptr;
 }
 
 // ---------------------------------------------------------------------------------------------
@@ -321,6 +322,7 @@ class SettingsReader {
     for (const std::string_view path : apply_profile(result_.config, explicit_setting_paths_)) {
       result_.setting_locations.emplace(path, profile_location);
     }
+    replace_old_values();
     std::vector<RuleViolation> violations =
         derive_memory_settings(result_.config, explicit_setting_paths_);
     if (!is_config_file_unusable_) {
@@ -345,6 +347,12 @@ class SettingsReader {
     const SettingDefinition* definition;
     std::string name;
     std::string value;
+  };
+
+  // A value that only release 1.2 knows (config/old_settings.hpp).
+  struct OldValue {
+    std::string text;
+    SettingLocation location;
   };
 
   // ---- Flags
@@ -468,7 +476,7 @@ class SettingsReader {
     for (const auto& [name, node] : table) {
       const std::string path = std::string(section) + "." + std::string(name.str());
       const SettingLocation location = location_in_file(name.source());
-      if (const SettingDefinition* setting = find_setting(path)) {
+      if (const SettingDefinition* setting = find_current_or_old_setting(path)) {
         read_setting_from_toml(*setting, location, node);
       } else {
         add_error(path, location, "", "unknown key; " + suggest_setting(section, name.str()));
@@ -479,6 +487,11 @@ class SettingsReader {
   // ---- The environment
 
   void read_environment(const Environment& environment) {
+    for (const SettingDefinition& setting : kOldSettings) {
+      const auto variable = environment.find(environment_variable_name(setting));
+      if (variable != environment.end())
+        read_setting_from_text(setting, {variable->first}, variable->second);
+    }
     for (const SettingDefinition& setting : setting_definitions()) {
       const auto variable = environment.find(environment_variable_name(setting));
       if (variable == environment.end()) continue;
@@ -505,6 +518,7 @@ class SettingsReader {
   // an error, because other programs may also use SESHAT_ variables.
   void warn_if_env_var_is_misspelled(const std::string& name) {
     if (name == "SESHAT_ADDR") return;  // the subcommands read it
+    if (std::ranges::count(kOldSettings, name, environment_variable_name) != 0) return;
     std::string suggestion;
     for (const SettingDefinition& setting : setting_definitions()) {
       const std::string known_name = environment_variable_name(setting);
@@ -560,7 +574,9 @@ class SettingsReader {
     } else if (setting.type == SettingType::kDialOverrides && node.is_table()) {
       read_dial_overrides(setting, *node.as_table());
     } else if (const auto value = toml_scalar_to_value(node);
-               value && value->index() == setting.get(Config{}).index()) {
+               value &&
+               (is_old_value(setting, *value) ||
+                (setting.get != nullptr && value->index() == setting.get(Config{}).index()))) {
       assign_setting(setting, location, *value);
     } else {
       add_error(setting.path, location, value ? format_value(*value) : "",
@@ -629,6 +645,12 @@ class SettingsReader {
   // is invalid.
   void assign_setting(const SettingDefinition& setting, const SettingLocation& location,
                       const Value& value) {
+    if (is_old_value(setting, value)) {
+      old_values_[setting.path] = {std::get<std::string>(value), location};
+      if (setting.set != nullptr) setting.set(result_.config, setting.get(Config{}));
+      explicit_setting_paths_.erase(std::string(setting.path));
+      return;
+    }
     if (const auto reason = validation_error(setting, value)) {
       add_error(setting.path, location, format_value(value), *reason);
       return;
@@ -636,6 +658,24 @@ class SettingsReader {
     setting.set(result_.config, value);
     result_.setting_locations[std::string(setting.path)] = location;
     explicit_setting_paths_.emplace(setting.path);
+  }
+
+  // Derives client.mode from the values of release 1.2, unless it was given. Warns about each.
+  void replace_old_values() {
+    ServerMode& mode = result_.config.client.mode;
+    if (!explicit_setting_paths_.contains("client.mode"))
+      mode = mode_of_old_values(mode, old_values_["client.on_follower"].text,
+                                old_values_["client.role"].text);
+    const std::string advice = "was removed in 2.0: replace it with client.mode = " +
+                               format_value(find_setting("client.mode")->get(result_.config)) +
+                               ", which this node now uses. " +
+                               std::string(mode == ServerMode::kCluster ? kAdviceForPlainClients
+                                                                        : kAdviceForClusterClients);
+    for (const auto& [path, old] : old_values_) {
+      if (old.text.empty()) continue;
+      result_.warnings.push_back({old.location.source, old.location.line, std::string(path),
+                                  format_value(old.text), advice});
+    }
   }
 
   // Validates a list of node ids and addresses, and assigns it to the setting `setting`.
@@ -705,6 +745,7 @@ class SettingsReader {
   ConfigLoadResult result_;
   std::string config_file_path_;  // from --config or SESHAT_CONFIG; empty: no file
   std::vector<SettingFlag> setting_flags_;
+  std::map<std::string_view, OldValue> old_values_;  // by the path of the setting
   // The paths of the settings that the user has set explicitly.
   ExplicitSettingPaths explicit_setting_paths_;
   // The settings with invalid values. Conflicts between them and other settings are not reported.

@@ -238,9 +238,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   WriteLimits write_limits_{config_, cluster_member_};
   // Exchanges Pub/Sub messages with the other nodes.
   PubSubRelay pubsub_relay_{cluster_member_.id(), clock_, cluster_member_};
-  ShardChangeNotifier shard_change_notifier_{
-      groups_, cluster_member_, pubsub_relay_, clock_,
-      config_.client.on_follower == Config::FollowerRequestPolicy::kRedirect};
+  ShardChangeNotifier shard_change_notifier_{groups_, cluster_member_, pubsub_relay_, clock_};
   ClientStore client_store_{
       {config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
        cluster_member_, *snapshot_exchange_, disk_guard_, shard_change_notifier_, post_to_loop_},

@@ -89,7 +89,7 @@ class Member final : public tests::FakeStore,
   }
   void post(std::function<void()>) override { std::abort(); }
   [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot>, Refusal,
-                                                 bool) const override {
+                                                 ClientPort) const override {
     return "REFUSED";
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }

@@ -99,9 +99,6 @@ class Node final : public tests::FakeStore {
     return options_.many_shards ? kThree : FakeStore::routing_table();
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return options_.cluster_version; }
-  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
-    return options_.many_shards && !client_follows_redirects;
-  }
   WriteTicket propose(GroupId id, Operation operation, Waiter& waiter) override {
     if (options_.refusals && chance_.one_in(4)) {
       waiter.on_failed(Refusal::kNotLeader);
@@ -147,7 +144,7 @@ class Node final : public tests::FakeStore {
     post(std::move(work));
   }
   [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot> slot, Refusal refusal,
-                                                 bool) const override {
+                                                 ClientPort) const override {
     if (refusal == Refusal::kOutcomeUnknown) return "ERR outcome unknown";
     return "REFUSED " + std::to_string(slot.value_or(0));
   }
@@ -263,7 +260,9 @@ class Host final : public ConnectionHost {
 class Server {
  public:
   Server(Options options, Chance& chance)
-      : chance_(chance), host_(options, chance), connection_(host_, resp::Limits{}, session()) {
+      : chance_(chance),
+        host_(options, chance),
+        connection_(host_, resp::Limits{}, session(options)) {
     host_.fixed_server.sessions.push_back(&connection_.session());
   }
   // All replies to what the client sent.
@@ -292,8 +291,9 @@ class Server {
 
  private:
   // It may administer, too.
-  [[nodiscard]] static Session session() {
+  [[nodiscard]] static Session session(const Options& options) {
     Session session;
+    session.wants_forwarding = options.many_shards;
     session.address = "127.0.0.1:50000";
     session.local_address = "127.0.0.1:6379";
     return session;

@@ -148,7 +148,7 @@ class LostMajority final : private StorageObserver {
 
   void start() {
     machine_.disk.replace(image_);
-    config_.client.on_follower = Config::FollowerRequestPolicy::kForward;
+    config_.client.mode = ServerMode::kStandalone;
     auto storage = std::make_unique<SimulatedStorage>(
         SimulatedStorage::Environment{world_, scenario_, machine_.disk, machine_.snapshots, life_,
                                       *this},
@@ -163,7 +163,7 @@ class LostMajority final : private StorageObserver {
         Logger(LogLevel::kError, LogFormat::kText, [](std::string_view) {}), {[] {}, [] {}});
     must(bool(node), "recovery", node ? "" : node.error().text);
     node_ = *std::move(node);
-    sessions_.emplace(world_, node_->store());
+    sessions_.emplace(world_, node_->store(), config_.client.mode);
     run_until("the node does not serve",
               [this] { return node_->status_view().startup_wait_reason().empty(); });
   }

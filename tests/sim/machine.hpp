@@ -133,7 +133,7 @@ inline Config node_config(const Scenario& scenario, const BootstrapSettings& fou
   if (scenario.auto_joins) config.cluster.shards = scenario.routing.shards().size();
   config.cluster.replication_factor = scenario.replication_factor;
   config.client.moved = Config::MovedReplyFormat::kLeaderId;
-  if (scenario.forwards) config.client.on_follower = Config::FollowerRequestPolicy::kForward;
+  if (scenario.forwards) config.client.mode = ServerMode::kStandalone;
   config.limits.request_timeout_secs = scenario.request_timeout_secs;
   if (scenario.compaction.interval_entries > 0) {
     config.raft.snapshot_interval_entries = scenario.compaction.interval_entries;

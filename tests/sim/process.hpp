@@ -212,8 +212,8 @@ inline Result<void> Process::start() {
   if (!started) return started.error();
   node_ = *std::move(started);
   store_.emplace(node_->store(), watch_);
-  requests_.emplace(node(), machine_.disk, *store_);
-  sessions_.emplace(environment_.world, *store_);
+  requests_.emplace(node(), machine_.disk, *store_, config_.client.mode);
+  sessions_.emplace(environment_.world, *store_, config_.client.mode);
   node_->set_remote_read_handler(&sessions_->remote_read_handler());
   watch_.started(node());
   if (Recording* recording = environment_.world.recording()) begin_recording(*recording);

@@ -74,12 +74,8 @@ class WatchedStore final : public tests::FakeStore {
   void read_remotely(GroupId group, WriteTicket after, std::string body, Waiter& waiter) override {
     node_.read_remotely(group, after, std::move(body), waiter);
   }
-  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
-    return node_.should_forward_to_leader(client_follows_redirects);
-  }
-  [[nodiscard]] bool would_redirect_write(GroupId group,
-                                          bool client_follows_redirects) const override {
-    return node_.would_redirect_write(group, client_follows_redirects);
+  [[nodiscard]] bool would_redirect_write(GroupId group) const override {
+    return node_.would_redirect_write(group);
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return node_.key_change_tracker();
@@ -122,8 +118,8 @@ class WatchedStore final : public tests::FakeStore {
   [[nodiscard]] bool all_nodes_have_lua() const override { return node_.all_nodes_have_lua(); }
   void post(std::function<void()> work) override { node_.post(std::move(work)); }
   [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
-                                                 Refusal refusal, bool by_tls) const override {
-    return node_.format_refusal_error(group, slot, refusal, by_tls);
+                                                 Refusal refusal, ClientPort port) const override {
+    return node_.format_refusal_error(group, slot, refusal, port);
   }
   [[nodiscard]] bool is_disk_full(GroupId group) const override {
     return node_.is_disk_full(group);
@@ -158,9 +154,6 @@ class WatchedStore final : public tests::FakeStore {
       waiter.on_failed(refusal);
     }
     [[nodiscard]] bool wants_reply() const override { return waiter.wants_reply(); }
-    [[nodiscard]] bool client_follows_redirects() const override {
-      return waiter.client_follows_redirects();
-    }
     [[nodiscard]] bool must_be_forwarded() const override { return waiter.must_be_forwarded(); }
     [[nodiscard]] bool waits_for_outcome() const override { return waiter.waits_for_outcome(); }
     [[nodiscard]] std::uint64_t previous_forwarded_write_id() const override {
@@ -215,8 +208,8 @@ struct Request {
 
 class Requests {
  public:
-  Requests(const Node& node, const Disk& disk, ReplicatedStore& store)
-      : node_(node), disk_(disk), store_(store) {}
+  Requests(const Node& node, const Disk& disk, ReplicatedStore& store, ServerMode mode)
+      : node_(node), disk_(disk), store_(store), mode_(mode) {}
 
   void execute(Request request);
 
@@ -232,6 +225,9 @@ class Requests {
           outcome.kind == Outcome::Kind::kRetry ? Reply::Kind::kRefused : Reply::Kind::kDone;
       reply.count = outcome.integer;
       finish(reply);
+    }
+    [[nodiscard]] bool must_be_forwarded() const override {
+      return requests.mode_ != ServerMode::kCluster;
     }
     void on_read_allowed() override { requests.answer_read(*this); }
     void on_failed(Refusal refusal) override { requests.refuse(*this, refusal); }
@@ -252,6 +248,7 @@ class Requests {
   const Node& node_;
   const Disk& disk_;
   ReplicatedStore& store_;
+  const ServerMode mode_;
   std::list<Pending> pending_;
   std::map<std::pair<std::uint64_t, GroupId>, WriteTicket> last_writes_;  // of each connection
 };

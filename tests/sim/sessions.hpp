@@ -83,7 +83,10 @@ class SimulatedServer final : public ServerControl {
 
 class Sessions final {
  public:
-  Sessions(const World& world, ReplicatedStore& store) : store_(store), server_(world) {}
+  Sessions(const World& world, ReplicatedStore& store, ServerMode mode)
+      : store_(store), server_(world) {
+    server_.main_port_mode = mode;
+  }
   Sessions(const Sessions&) = delete;
   Sessions& operator=(const Sessions&) = delete;
 
@@ -161,7 +164,7 @@ inline void Sessions::serve(SessionRequest request) {
       client.connection->on_disconnected();
       left_.push_back(std::move(client.connection));
     }
-    Session session;
+    Session session = server_.new_session();
     session.id = request.connection;
     session.database = request.database;
     client = {};

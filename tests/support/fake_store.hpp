@@ -58,13 +58,7 @@ class FakeStore : public ReplicatedStore {
     post(std::move(work));
   }
   [[nodiscard]] SlotAndDatabaseBitset recently_moved_slots() const override { return {}; }
-  [[nodiscard]] bool should_forward_to_leader(bool /*client_follows_redirects*/) const override {
-    return false;
-  }
-  [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
-                                          bool /*client_follows_redirects*/) const override {
-    return false;
-  }
+  [[nodiscard]] bool would_redirect_write(GroupId /*group*/) const override { return false; }
   void query_replica_progress(GroupId, const ProgressCallback& done) override {
     done(ReplicaProgress{});
   }

@@ -68,8 +68,7 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
                             Waiter& waiter) override {
     refusal ? waiter.on_failed(*refusal) : waiter.on_read_allowed();
   }
-  [[nodiscard]] bool would_redirect_write(GroupId /*group*/,
-                                          bool /*client_follows_redirects*/) const override {
+  [[nodiscard]] bool would_redirect_write(GroupId /*group*/) const override {
     return refusal == Refusal::kNotLeader && !forwards_writes;
   }
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override { return *this; }
@@ -105,7 +104,8 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
   }
   void post(std::function<void()> work) override { work(); }
   [[nodiscard]] std::string format_refusal_error(GroupId /*group*/, std::optional<Slot> /*slot*/,
-                                                 Refusal refused, bool /*by_tls*/) const override {
+                                                 Refusal refused,
+                                                 ClientPort /*port*/) const override {
     const bool moves = refused == Refusal::kNotLeader || refused == Refusal::kNoQuorum;
     return moves ? "MOVED 2" : "ERR outcome unknown";
   }

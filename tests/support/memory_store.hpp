@@ -130,9 +130,6 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   void read_remotely(GroupId, WriteTicket, std::string, Waiter& waiter) override {
     remote_reads.push_back(&waiter);
   }
-  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
-    return forwards_what_is_not_redirected && !client_follows_redirects;
-  }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId) const override { return memory; }
   void read_from_disk(GroupId, DiskReadKind, std::function<void(const OrderedMap&)> work) override {
     disk_reads.push_back(std::move(work));
@@ -157,7 +154,8 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     awaiting.push_back(std::move(work));
   }
   [[nodiscard]] std::string format_refusal_error(GroupId /*group*/, std::optional<Slot> slot,
-                                                 Refusal refused, bool /*by_tls*/) const override {
+                                                 Refusal refused,
+                                                 ClientPort /*port*/) const override {
     return "REFUSED " + std::to_string(slot.value_or(0)) + " " +
            std::to_string(static_cast<int>(refused));
   }
@@ -218,8 +216,7 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   MemoryMap disk;
   std::uint64_t generation = 1;  // of the local replica; 0: there is none
   bool has_lease = true;
-  bool serves_read_only = false;                 // without one, to clients that said READONLY
-  bool forwards_what_is_not_redirected = false;  // client.on_follower = "auto"
+  bool serves_read_only = false;  // without one, to clients that said READONLY
   bool disk_full = false;
   bool log_full = false;
   RoutingTable shards;

@@ -115,7 +115,7 @@ class ShardStore final : public FakeStore, public NodeClock {
   }
   void post(std::function<void()> work) override { posted_.push_back(std::move(work)); }
   [[nodiscard]] std::string format_refusal_error(GroupId, std::optional<Slot>, Refusal,
-                                                 bool) const override {
+                                                 ClientPort) const override {
     return "ERR";
   }
   [[nodiscard]] bool is_disk_full(GroupId) const override { return false; }

@@ -249,7 +249,11 @@ class BackupScheduler {
     detail::CommandOutcome outcome = detail::connect(options_, client);
     if (outcome.exit_code != kDone) return outcome;
     if (const auto slots = client->call({"CLUSTER", "SLOTS"}, detail::deadline_after_ms(10'000))) {
-      for (const HostPort& node : detail::nodes_in_slots_reply(*slots)) {
+      const Result<std::vector<HostPort>> nodes =
+          slots->kind == resp::Kind::kError
+              ? detail::fetch_nodes_of_standalone_port(*client, 10'000)
+              : detail::nodes_in_slots_reply(*slots);
+      for (const HostPort& node : nodes ? *nodes : std::vector<HostPort>()) {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }

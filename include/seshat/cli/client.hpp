@@ -670,6 +670,32 @@ inline std::vector<HostPort> nodes_in_slots_reply(const resp::Value& slots) {
   return addresses;
 }
 
+// Returns the addresses of the nodes that are up, as a reply of CLUSTER SLOTS would have them. A
+// standalone port refuses that command. Returns none if there is no leader, and an error if the
+// server can't tell.
+inline Result<std::vector<HostPort>> fetch_nodes_of_standalone_port(Client& client,
+                                                                    std::uint64_t timeout_ms) {
+  const auto call = [&](const char* subcommand) -> Result<resp::Value> {
+    Result<resp::Value> reply =
+        client.call({"SENTINEL", subcommand, "mymaster"}, deadline_after_ms(timeout_ms));
+    if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
+    return reply;
+  };
+  Result<resp::Value> leader = call("MASTER");
+  if (!leader) return leader.error();
+  Result<resp::Value> nodes = call("REPLICAS");
+  if (!nodes) return nodes.error();
+  std::vector<HostPort> addresses;
+  if (field_as_text(*leader, "flags") != "master") return addresses;
+  nodes->elements.insert(nodes->elements.begin(), *std::move(leader));
+  for (const resp::Value& node : nodes->elements) {
+    if (field_as_text(node, "flags").find("down") != std::string::npos) continue;
+    addresses.push_back({field_as_text(node, "ip"),
+                         parse_number<std::uint16_t>(field_as_text(node, "port")).value_or(0)});
+  }
+  return addresses;
+}
+
 // Prints the error message of `outcome`, and returns its exit code.
 inline int report_failure(const Options& options, const CommandOutcome& outcome, std::ostream& out,
                           std::ostream& err) {

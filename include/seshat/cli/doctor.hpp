@@ -294,13 +294,10 @@ class Doctor {
   void check_ports() {
     if (is_node_running_ || is_data_dir_access_denied_) return;
     completed_checks_.emplace_back("whether the node's ports are free");
-    if (!config_.client.tls_only)
-      add_findings(diagnose(probe_listen_address("node.client_addr", config_.node.client_addr)));
-    const auto address = split_host_port(config_.node.client_addr);
-    if (config_.client.tls_port != 0 && address) {
-      const auto port = static_cast<std::uint16_t>(config_.client.tls_port);
-      add_findings(
-          diagnose(probe_listen_address("client.tls_port", join_host_port(address->host, port))));
+    for (const Config::ClientListenPort& port : config_.client_ports()) {
+      const std::string address = join_host_port(split_host_port(config_.node.client_addr)->host,
+                                                 static_cast<std::uint16_t>(port.number));
+      add_findings(diagnose(probe_listen_address(port.setting_path, address)));
     }
     if (config_.listens_for_peers()) {
       add_findings(
@@ -375,14 +372,12 @@ class Doctor {
   void check_leader_is_known() {
     if (!is_node_running_) return;
     completed_checks_.emplace_back("whether the node answers clients and knows a leader");
-    const Result<resp::Value> cluster_info_reply =
-        send_request(config_.node.client_addr, {"CLUSTER", "INFO"});
-    if (!cluster_info_reply ||
-        cluster_info_reply->text.find("cluster_state:fail") == std::string::npos)
-      return;
-    const Result<resp::Value> shards_reply =
-        send_request(config_.node.client_addr, {"SESHAT.SHARDS"});
-    if (shards_reply && shards_reply->elements.size() > 1) {
+    const Result<resp::Value> shards = send_request(config_.node.client_addr, {"SESHAT.SHARDS"});
+    const auto has_leader = [](const resp::Value& shard) {
+      return !detail::field_as_text(shard, "leader").empty();
+    };
+    if (!shards || std::ranges::any_of(shards->elements, has_leader)) return;
+    if (shards->elements.size() > 1) {
       findings_.push_back({Severity::kProblem,
                            "some shards have no leader, so their keys can't be used",
                            "seshat shards lists them and their nodes"});
@@ -428,9 +423,6 @@ class Doctor {
     if (Result<void> connected = client.connect(target_address, deadline, {password}); !connected) {
       return connected.error();
     }
-    // Send CLUSTER SLOTS first. Until a client has sent it, a node may present itself as a
-    // standalone Redis, and refuse CLUSTER INFO.
-    if (words[0] == "CLUSTER") (void)client.call({"CLUSTER", "SLOTS"}, deadline);
     Result<resp::Value> reply = client.call(words, deadline);
     if (reply && reply->kind == resp::Kind::kError) return Error{reply->text};
     return reply;

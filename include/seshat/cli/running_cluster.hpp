@@ -338,7 +338,7 @@ class RunningClusterWriter final : public backup::RecordSink {
       const detail::CommandOutcome slots_outcome = call_without_retry({"CLUSTER", "SLOTS"});
       if (slots_outcome.exit_code == kNotReachable) continue;
       if (slots_outcome.error_message.ends_with("support disabled"))
-        return {kRefused, "--into names a server that is not Seshat"};
+        return connect_to_standalone_leader();
       if (slots_outcome.exit_code != kDone) {  // try the next node
         outcome = slots_outcome;
         continue;
@@ -356,6 +356,22 @@ class RunningClusterWriter final : public backup::RecordSink {
     if (outcome.exit_code == kDone) outcome = {kInProgress, "the cluster has no leader"};
     client_.reset();
     return outcome;
+  }
+
+  // The same for a node whose port is a standalone server. Such a port always forwards requests.
+  [[nodiscard]] detail::CommandOutcome connect_to_standalone_leader() {
+    const auto addresses =
+        detail::fetch_nodes_of_standalone_port(*client_, options_.reply_timeout_ms);
+    if (addresses && !addresses->empty()) {
+      node_addresses_ = *addresses;
+      return connect(addresses->front());
+    }
+    client_.reset();
+    if (addresses) return {kInProgress, "the cluster has no leader"};
+    const std::string& error = addresses.error().text;
+    if (error.starts_with("ERR unknown command"))
+      return {kRefused, "--into names a server that is not Seshat"};
+    return {error.starts_with("NOPERM") ? kRefused : kInProgress, error};
   }
 
   [[nodiscard]] detail::CommandOutcome connect(const HostPort& address) {

@@ -458,23 +458,12 @@ class ScreenBuilder {
     return "\n" + format_sql_status_table(*sql_status);
   }
 
-  // Returns the client address of the node in a row of SESHAT.STATUS. With TLS, the port comes from
-  // CLUSTER NODES ("...ID HOST:PORT@"), because the row lacks the TLS port.
-  [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) {
+  // Returns the client address of the node in a row of SESHAT.STATUS.
+  [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) const {
     HostPort address =
         split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
-    if (!options_.tls_files) return address;
-    const std::string cluster_nodes_text =
-        last_status_responder_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
-            .value_or(resp::Value{})
-            .text;
-    const std::size_t port_end = cluster_nodes_text.find(
-        '@', cluster_nodes_text.find(to_padded_hex(*detail::field_as_number(row, "node")) + " "));
-    if (port_end == std::string::npos) return address;
-    const std::size_t port_begin = cluster_nodes_text.rfind(':', port_end) + 1;
-    address.port =
-        parse_number<std::uint16_t>(cluster_nodes_text.substr(port_begin, port_end - port_begin))
-            .value_or(0);
+    const std::uint64_t tls_port = detail::field_as_number(row, "tls-port").value_or(0);
+    if (options_.tls_files && tls_port != 0) address.port = static_cast<std::uint16_t>(tls_port);
     return address;
   }
 

@@ -35,6 +35,8 @@
 
 #include "seshat/cluster/copies.hpp"
 #include "seshat/cluster/origin.hpp"
+#include "seshat/cluster/topology.hpp"
+#include "seshat/config/address.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -270,6 +272,21 @@ class Membership {
   // Returns the TLS port of node `id`, on the host of client_addr(), or 0 if the port is unknown.
   [[nodiscard]] std::uint16_t client_tls_port(NodeId id) const {
     return node_attribute(id, &Hello::client_tls_port, &NodeInfo::client_tls_port);
+  }
+  // Returns the host and the ports at which node `id` accepts clients. The offsets of a node that
+  // has sent no handshake are taken to equal this node's.
+  [[nodiscard]] ClusterNode addresses_for_clients(NodeId id) const {
+    const HostPort address = split_host_port(client_addr(id)).value_or(HostPort{});
+    const auto peer = peer_hellos_.find(id);
+    const Hello& hello =
+        peer != peer_hellos_.end() ? peer->second : static_cast<const Hello&>(self_);
+    return {.id = id,
+            .host = address.host,
+            .port = address.port,
+            .tls_port = client_tls_port(id),
+            .http_addr = http_addr(id),
+            .cluster_port_offset = hello.cluster_port_offset,
+            .sentinel_port_offset = hello.sentinel_port_offset};
   }
   // Returns the address of the HTTP endpoint of node `id`, or "" if it is unknown.
   [[nodiscard]] std::string http_addr(NodeId id) const {

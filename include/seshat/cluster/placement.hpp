@@ -248,7 +248,7 @@ class Placement {
     return contains_node(shard_state(shard).paused_nodes, node);
   }
   // Adds the shards and their leaders to `topology`.
-  void add_shard_state_to(Topology& topology, bool forwards_all_slots) const;
+  void add_shard_state_to(Topology& topology) const;
 
  private:
   static constexpr std::uint64_t kReconcileIntervalMs = 100;
@@ -892,7 +892,7 @@ inline ClusterShard Placement::describe_shard(const GroupInfo& info) const {
   return shard;
 }
 
-inline void Placement::add_shard_state_to(Topology& topology, bool forwards_all_slots) const {
+inline void Placement::add_shard_state_to(Topology& topology) const {
   const ShardMap map = shard_map_ ? *shard_map_ : desired_shard_map({});
   for (const GroupInfo& info : map.shards) {
     if (!info.owns_keys()) continue;
@@ -905,9 +905,6 @@ inline void Placement::add_shard_state_to(Topology& topology, bool forwards_all_
   topology.move_status = key_move_status(
       map, latest_move_report_, last_ended_move_report_,
       [this](GroupId id) { return replicas_.contains(id) && leader(id) == NodeId{}; });
-  if (forwards_all_slots)
-    topology.all_slots_shard =
-        describe_shard({kFirstDataGroup, {{0, kSlotCount - 1}}, cluster_voters()});
 }
 
 }  // namespace seshat

@@ -50,7 +50,8 @@ namespace seshat {
 class LocalSubscribers {
  public:
   // Delivers a message from another node, or a keyspace notification, to the subscribers.
-  virtual void deliver(bool is_sharded, std::string_view channel, std::string_view payload) = 0;
+  virtual void deliver(bool is_sharded, std::string_view channel, std::string_view payload,
+                       bool skips_cluster_clients) = 0;
   [[nodiscard]] virtual bool has_subscribers() const = 0;
   // Answers a peer's PubSubRelay::query_peer_subscriber_counts() with this node's subscriber
   // counts.
@@ -98,15 +99,16 @@ class PubSubRelay {
   // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers.
   // `predecessor` is the id of the message that must be delivered first.
   void deliver_message_from_log(GroupId group, Index entry_index, PubSubMessageId predecessor,
-                                bool is_sharded, std::string_view channel,
-                                std::string_view payload) {
+                                bool is_sharded, std::string_view channel, std::string_view payload,
+                                bool skips_cluster_clients = false) {
     const PubSubMessageId id{script_publisher_id(group), entry_index.value};
     if (!has_subscribers()) return reorder_buffer_.mark_handled(id);
     if (!is_script_publisher(predecessor.source) && predecessor.source != self_id_ &&
         !host_.is_connected(predecessor.source))
       predecessor = {};
-    if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload)) {
-      subscribers_->deliver(is_sharded, channel, payload);
+    if (reorder_buffer_.pass_through_or_queue(id, predecessor, is_sharded, channel, payload,
+                                              skips_cluster_clients)) {
+      subscribers_->deliver(is_sharded, channel, payload, skips_cluster_clients);
     }
   }
 
@@ -387,7 +389,7 @@ inline void PubSubRelay::handle_message(NodeId from, PubSubMessage& message) {
                                     message.preceding_entry_index.value};
   if (reorder_buffer_.pass_through_or_queue({from, message.number}, predecessor, is_sharded,
                                             channel, payload))
-    subscribers_->deliver(is_sharded, channel, payload);
+    subscribers_->deliver(is_sharded, channel, payload, false);
 }
 
 // ---- Pausing and resuming -----------------------------------------------------------------------

@@ -222,10 +222,7 @@ class Waiter {
   virtual void on_failed(Refusal refusal) = 0;
   // Returns whether on_done() needs Outcome::reply. Returns false if the client has disconnected.
   [[nodiscard]] virtual bool wants_reply() const { return true; }
-  // Returns whether the client is assumed to follow MOVED redirects. That is the case once it has
-  // queried the cluster topology. The result matters only with client.on_follower = "auto".
-  [[nodiscard]] virtual bool client_follows_redirects() const { return false; }
-  // Returns whether a follower must forward this request, whatever client.on_follower says.
+  // Returns whether a follower forwards this request. Otherwise it refuses it with kNotLeader.
   [[nodiscard]] virtual bool must_be_forwarded() const { return false; }
   // Returns whether a write should outlast its leader, until the log shows whether it has committed.
   // If it has not, it fails with kNotLeader.

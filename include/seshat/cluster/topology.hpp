@@ -17,6 +17,7 @@
 #include <vector>
 
 #include "seshat/base/bytes.hpp"
+#include "seshat/config/client_port.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat {
@@ -28,13 +29,18 @@ struct ClusterNode {
   std::uint16_t port = 0;
   std::uint16_t peer_port = 0;
   bool connected = false;
-  std::uint16_t tls_port = 0;  // TLS port for clients; 0: unknown
-  std::string http_addr = {};  // address of the HTTP endpoint; empty: unknown
+  std::uint16_t tls_port = 0;             // TLS port for clients; 0: unknown
+  std::string http_addr = {};             // address of the HTTP endpoint; empty: unknown
+  std::uint16_t cluster_port_offset = 0;  // see config/client_port.hpp
+  std::uint16_t sentinel_port_offset = 0;
 
-  // Returns the port to report to a client. As in Redis, a TLS client gets the TLS port if the node
-  // has one.
-  [[nodiscard]] std::uint16_t client_port(bool uses_tls) const {
-    return uses_tls && tls_port != 0 ? tls_port : port;
+  // Returns the port to report to a client of `wanted`. A node that lacks such a port is reported
+  // with its main one, which forwards commands or redirects, and which answers SENTINEL.
+  [[nodiscard]] std::uint16_t client_port(ClientPort wanted) const {
+    std::uint16_t number = wanted.uses_tls && tls_port != 0 ? tls_port : port;
+    if (wanted.kind == ClientPort::Kind::kCluster) number += cluster_port_offset;
+    if (wanted.kind == ClientPort::Kind::kSentinel) number += sentinel_port_offset;
+    return number;
   }
 };
 
@@ -75,11 +81,9 @@ struct Topology {
   bool has_any_leader = false;  // whether at least one shard has a leader
   std::vector<ClusterNode> nodes;
   std::vector<ClusterShard> shards;
-  // The only shard that Redis Cluster clients see when request forwarding is on. It is the first
-  // data shard, presented as the owner of all slots.
-  std::optional<ClusterShard> all_slots_shard = {};
   // The progress of moving keys between shards.
   KeyMoveStatus move_status = {};
+  std::string cluster_id = {};  // 32 hex digits; empty: not known yet
 
   // Returns the first shard that `node` leads, or null if there is none.
   [[nodiscard]] const ClusterShard* first_shard_led_by(NodeId node) const {
@@ -87,6 +91,19 @@ struct Topology {
       return shard.has_leader && shard.leader == node;
     });
     return found == shards.end() ? nullptr : &*found;
+  }
+  // Returns the shard `id`, or an empty shard without a leader.
+  [[nodiscard]] ClusterShard shard(GroupId id) const {
+    const auto found = std::ranges::find(shards, id, &ClusterShard::id);
+    return found == shards.end() ? ClusterShard{} : *found;
+  }
+  [[nodiscard]] bool is_up(const ClusterNode& node) const {
+    return node.connected || node.id == self;
+  }
+  // Returns the node `id`, or null if clients can't be given its address.
+  [[nodiscard]] const ClusterNode* find_node_with_address(NodeId id) const {
+    const ClusterNode* node = find_node(id);
+    return node == nullptr || node->host.empty() ? nullptr : node;
   }
   [[nodiscard]] const ClusterNode* find_node(NodeId id) const {
     const auto found = std::ranges::find(nodes, id, &ClusterNode::id);
@@ -98,14 +115,13 @@ struct Topology {
 // either a master, or a replica of all slots of one master. With any other layout, they would miss
 // keys, or count keys several times. So the cluster is shown in one of two ways:
 //
-//   any node can serve all slots   one master; all other nodes are its replicas
+//   one shard has all slots        one master; all other nodes are its replicas
 //   shards are placed              every node is the master of the shards it leads; no replicas
 //
 // If a shard's leader is down, another master is listed in its place. That master refuses or
 // redirects the shard's requests. Without this stand-in, many clients would give up, because a slot
 // would have no reachable master.
 [[nodiscard]] inline Topology redis_cluster_view(Topology topology) {
-  if (topology.all_slots_shard) topology.shards = {*topology.all_slots_shard};
   std::erase_if(topology.shards, [](const ClusterShard& shard) { return shard.slots.empty(); });
   for (ClusterShard& shard : topology.shards)
     shard.is_partially_replicated = shard.is_partially_replicated || topology.shards.size() > 1;
@@ -149,19 +165,31 @@ struct MemberStatus {
 // The status of the cluster: all members, each with its last status report.
 struct ClusterStatus {
   std::vector<MemberStatus> members;
+
+  // Returns the age of the last report of `node`, or 0 if there is none.
+  [[nodiscard]] std::uint64_t report_age_ms(NodeId node) const {
+    for (const MemberStatus& member : members) {
+      if (member.info.id == node) return member.status_age_ms;
+    }
+    return 0;
+  }
+  // Returns what `node` last reported for `shard`, or an empty status.
+  [[nodiscard]] GroupStatus group_status(NodeId node, GroupId shard) const {
+    for (const MemberStatus& member : members) {
+      if (member.info.id != node || !member.status) continue;
+      for (const GroupStatus& group : member.status->groups) {
+        if (group.group == shard) return group;
+      }
+    }
+    return {};
+  }
 };
 
 // Returns the applied index that `node` last reported for `shard`, or 0. Clients see this index as
 // Redis' replication offset.
 [[nodiscard]] inline std::uint64_t replication_offset(const ClusterStatus& cluster, NodeId node,
                                                       GroupId shard) {
-  for (const MemberStatus& member : cluster.members) {
-    if (member.info.id != node || !member.status) continue;
-    for (const GroupStatus& group : member.status->groups) {
-      if (group.group == shard) return group.applied_index.value;
-    }
-  }
-  return 0;
+  return cluster.group_status(node, shard).applied_index.value;
 }
 
 // ---- What a node has heard from its peers -------------------------------------------------------

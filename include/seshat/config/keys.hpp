@@ -73,12 +73,12 @@ struct SettingDefinition {
   SettingType type = SettingType::kText;
   std::int64_t min = 0;  // min and max are inclusive, and apply only to kInteger
   std::int64_t max = 0;
-  std::string_view unit;
-  std::span<const std::string_view> choices;  // the valid values of an enum setting
-  bool may_be_empty = false;                  // whether "" is valid and means "not set"
-  bool is_secret = false;                     // whether even CONFIG GET must hide the value
-  std::string_view help_text;                 // description for --help
-  std::string_view flag;  // a short flag in addition to --section.name; empty: none
+  std::string_view unit = {};
+  std::span<const std::string_view> choices = {};  // the valid values of an enum setting
+  bool may_be_empty = false;                       // whether "" is valid and means "not set"
+  bool is_secret = false;                          // whether even CONFIG GET must hide the value
+  std::string_view help_text = {};                 // description for --help
+  std::string_view flag = {};  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
   void (*set)(Config&, const Value&) = nullptr;
 
@@ -127,9 +127,7 @@ inline constexpr Choices<0> kNoChoices = {};
 inline constexpr Choices<2> kProfileNames = {"default", "applications"};
 inline constexpr Choices<2> kReadModes = {"lease", "read-index"};
 inline constexpr Choices<2> kMovedReplyFormats = {"redis", "leader-id"};
-inline constexpr Choices<2> kReportedServerModes = {"auto", "cluster"};
-inline constexpr Choices<2> kReportedRoles = {"auto", "raft"};
-inline constexpr Choices<3> kFollowerRequestPolicies = {"redirect", "forward", "auto"};
+inline constexpr Choices<3> kServerModes = {"cluster", "standalone", "replicated"};
 inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"};
 inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
 inline constexpr Choices<2> kPipelineOrders = {"per_shard", "strict"};
@@ -255,7 +253,7 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
                                            "threads for client sockets; one also executes commands",
                                            "--threads"),
     define_setting<&Config::Node::profile, kProfileNames>(
-        "node.profile", "larger keys and values, and any client on any node"),
+        "node.profile", "larger keys and values, and each node is a standalone server"),
     define_optional_text<&Config::Node::zone>("node.zone",
                                               "the replicas of a shard go to different zones"),
     define_integer<&Config::Node::leader_priority>("node.leader_priority", 1, 100, "",
@@ -330,12 +328,14 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "speed of sending a snapshot to one member; 0: no limit"),
     define_setting<&Config::Client::moved, kMovedReplyFormats>(
         "client.moved", "what MOVED contains: the address or the id of the leader"),
-    define_setting<&Config::Client::on_follower, kFollowerRequestPolicies>(
-        "client.on_follower", "what a follower does with commands for the leader"),
-    define_setting<&Config::Client::mode, kReportedServerModes>(
-        "client.mode", "\"cluster\": never call this node standalone"),
-    define_setting<&Config::Client::role, kReportedRoles>(
-        "client.role", "\"raft\": only a leader calls itself master"),
+    define_setting<&Config::Client::mode, kServerModes>(
+        "client.mode", "the kind of Redis server that clients find at client_addr"),
+    define_integer<&Config::Client::cluster_port_offset>(
+        "client.cluster_port_offset", 0, 65534, "",
+        "the client port plus this is a Redis Cluster; 0: none"),
+    define_integer<&Config::Client::sentinel_port_offset>(
+        "client.sentinel_port_offset", 0, 65534, "",
+        "the client port plus this is a Redis Sentinel; 0: none"),
     define_setting<&Config::Client::follower_reads, kFollowerReadModes>(
         "client.follower_reads", "reads on a follower after READONLY"),
     define_setting<&Config::Client::on_unknown_outcome, kUnknownOutcomePolicies>(

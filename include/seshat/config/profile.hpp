@@ -2,7 +2,7 @@
 // seshat/config/profile.hpp - node.profile: a preset that changes the defaults of several settings.
 //
 //   profile = "applications"    for programs that were written for Redis: values of up to
-//                               16 MB, and any client works with any node
+//                               16 MB, and each node is a standalone server
 //
 //   defaults  <  profile  <  settings that are given explicitly
 //
@@ -42,7 +42,7 @@ inline constexpr std::uint64_t kMinProfileRequestLimitBytes = 32U << 20;
 // The settings of the "applications" profile. They indirectly raise two other limits: the size of a
 // transaction's replies, and the memory for all clients.
 inline constexpr auto kApplicationsProfile = std::to_array<ProfileSetting>({
-    {"client.on_follower", 0, "auto"},
+    {"client.mode", 0, "standalone"},
     {"client.on_unknown_outcome", 0, "disconnect"},
     {"limits.max_key_size_bytes", 8U << 10},
     {"limits.max_value_size_bytes", 16U << 20},

@@ -129,6 +129,7 @@ class ConfigValidator {
     check_http_address();
     check_sql_settings();
     check_client_tls();
+    check_port_offsets();
     check_peer_tls();
     check_cluster_secret();
     check_member_count();
@@ -210,10 +211,12 @@ class ConfigValidator {
               ? std::cmp_less(integer_setting_value(definition.path), setting.number)
               : definition.get(config_) == definition.get(Config{});
       if (!cancels_profile) continue;
-      add_warning(definition.path, "node.profile",
-                  "cancels node.profile = \"applications\", which sets " +
-                      format_value(profile_setting_value(setting)) +
-                      "; remove this setting to use the value of the profile");
+      add_warning(
+          definition.path, "node.profile",
+          "cancels node.profile = \"applications\", which sets " +
+              format_value(profile_setting_value(setting)) +
+              "; remove this setting to use the value of the profile" +
+              (setting.path == "client.mode" ? ". " + std::string(kAdviceForPlainClients) : ""));
     }
   }
 
@@ -438,6 +441,43 @@ class ConfigValidator {
                            *peer_address)) {
       add_port_conflict("node.internal_addr", config_.node.internal_addr);
     }
+  }
+
+  void check_port_offsets() {
+    const std::vector<Config::ClientListenPort> ports = config_.client_ports();
+    const std::uint64_t advertised_port = std::max<std::uint64_t>(
+        split_host_port(config_.node.advertise_client_addr).value_or(HostPort{}).port,
+        config_.client.tls_advertise_port);
+    for (auto port = ports.begin(); port != ports.end(); ++port) {
+      if (port->port.kind == ClientPort::Kind::kMain) continue;
+      const std::string path(port->setting_path);
+      const std::uint64_t highest = std::max(
+          port->number, advertised_port + static_cast<std::uint64_t>(integer_setting_value(path)));
+      const auto same =
+          std::ranges::find(ports.begin(), port, port->number, &Config::ClientListenPort::number);
+      const std::string other_path(same != port ? same->setting_path
+                                                : other_setting_with_port(port->number));
+      if (highest > 65535) {
+        add_error(path, "",
+                  "gives the port " + std::to_string(highest) + ", but the highest is 65535");
+      } else if (!other_path.empty()) {
+        add_error(
+            path, other_path,
+            "gives the port " + std::to_string(port->number) + ", which " + other_path + " uses");
+      }
+    }
+  }
+  // Returns the setting of another service that listens at `port` on the clients' host, or "".
+  [[nodiscard]] std::string_view other_setting_with_port(std::uint64_t port) const {
+    const HostPort address{split_host_port(config_.node.client_addr)->host,
+                           static_cast<std::uint16_t>(port)};
+    for (const std::string_view path :
+         {"node.internal_addr", "admin.http_addr", "sql.addr", "sql.replica_addr"}) {
+      if (path.starts_with("sql.") && !config_.sql.enabled) continue;
+      const auto other = split_host_port(std::get<std::string>(find_setting(path)->get(config_)));
+      if (other && addresses_conflict(address, *other)) return path;
+    }
+    return {};
   }
 
   void check_peer_tls() {

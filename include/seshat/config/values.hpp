@@ -10,6 +10,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <thread>
@@ -18,6 +19,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/config/address.hpp"
 #include "seshat/config/client_limits.hpp"
+#include "seshat/config/client_port.hpp"
 #include "seshat/config/memory_budget.hpp"
 #include "seshat/config/profile.hpp"
 
@@ -38,13 +40,6 @@ struct Config {
   enum class Profile : std::uint8_t { kDefault, kApplications };
   enum class ReadMode : std::uint8_t { kLease, kReadIndex };
   enum class MovedReplyFormat : std::uint8_t { kRedis, kLeaderId };
-  enum class ReportedServerMode : std::uint8_t { kAuto, kCluster };
-  enum class ReportedRole : std::uint8_t { kAuto, kRaft };
-  enum class FollowerRequestPolicy : std::uint8_t {
-    kRedirect,
-    kForward,
-    kAuto,  // redirects cluster-aware clients, and forwards the requests of all other clients
-  };
   enum class FollowerReadMode : std::uint8_t { kLinearizable, kStale, kOff };
   enum class UnknownOutcomePolicy : std::uint8_t { kError, kDisconnect };
   enum class PipelineOrder : std::uint8_t { kPerShard, kStrict };
@@ -120,9 +115,9 @@ struct Config {
 
   struct Client {
     MovedReplyFormat moved = MovedReplyFormat::kRedis;
-    FollowerRequestPolicy on_follower = FollowerRequestPolicy::kRedirect;
-    ReportedServerMode mode = ReportedServerMode::kAuto;
-    ReportedRole role = ReportedRole::kAuto;
+    ServerMode mode = ServerMode::kCluster;  // of the port of client_addr, and of tls_port
+    std::uint64_t cluster_port_offset = 0;   // 0: no such port (config/client_port.hpp)
+    std::uint64_t sentinel_port_offset = 0;  // likewise
     FollowerReadMode follower_reads = FollowerReadMode::kLinearizable;
     UnknownOutcomePolicy on_unknown_outcome = UnknownOutcomePolicy::kError;
     PipelineOrder pipeline_order = PipelineOrder::kPerShard;
@@ -232,6 +227,32 @@ struct Config {
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 
+  // A port on the host of node.client_addr, and the setting that opens it.
+  struct ClientListenPort {
+    ClientPort port;
+    std::uint64_t number = 0;
+    std::string_view setting_path;
+  };
+  // Returns all ports that this node opens for Redis clients, the main ones first.
+  [[nodiscard]] std::vector<ClientListenPort> client_ports() const {
+    using enum ClientPort::Kind;
+    std::vector<ClientListenPort> ports;
+    const std::optional<HostPort> address = split_host_port(node.client_addr);
+    if (!address) return ports;
+    if (!client.tls_only) ports.push_back({{kMain, false}, address->port, "node.client_addr"});
+    if (client.tls_port != 0) ports.push_back({{kMain, true}, client.tls_port, "client.tls_port"});
+    for (const ClientListenPort& main : std::vector(ports)) {
+      if (client.cluster_port_offset != 0)
+        ports.push_back({{kCluster, main.port.uses_tls},
+                         main.number + client.cluster_port_offset,
+                         "client.cluster_port_offset"});
+      if (client.sentinel_port_offset != 0)
+        ports.push_back({{kSentinel, main.port.uses_tls},
+                         main.number + client.sentinel_port_offset,
+                         "client.sentinel_port_offset"});
+    }
+    return ports;
+  }
   // Returns whether this node opens a port for other nodes. A single-node cluster may open this
   // port too, so that new nodes can join.
   [[nodiscard]] bool listens_for_peers() const { return !node.internal_addr.empty(); }

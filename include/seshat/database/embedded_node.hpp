@@ -53,7 +53,7 @@ inline Settings to_server_settings(const Database::Options& options) {
   add_flag("node.internal_addr", options.internal_addr);
   add_flag("cluster.initial_members", members_text);
   add_flag("cluster.join_addr", options.join_addr);
-  add_flag("client.on_follower", "forward");
+  add_flag("client.mode", "standalone");
   arguments.emplace_back("--admin.http_addr=");  // no HTTP port, unless `options.settings` sets one
   add_flag("storage.memory_mb", std::to_string(options.memory_mb));
   if (options.client_addr.empty()) {

@@ -593,6 +593,9 @@ struct Hello {
   bool is_outdated = false;
   // Since 2.0, only in a HelloReply: what the sender knows of its peers, for one that has restarted.
   std::vector<ReportedLog> reported_logs = {};
+  // Since 2.0: the sender's settings with these names (config/client_port.hpp).
+  std::uint16_t cluster_port_offset = 0;
+  std::uint16_t sentinel_port_offset = 0;
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);

@@ -23,6 +23,7 @@
 #include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/replica_progress.hpp"
+#include "seshat/config/client_port.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -178,12 +179,8 @@ class ReplicatedStore {
   // the read must see.
   virtual void notify_when_readable(GroupId group, WriteTicket after_write, bool is_readonly_client,
                                     Waiter& waiter) = 0;
-  // Returns whether this node forwards requests to the leader instead of redirecting the client.
-  // `client_follows_redirects` means that the client understands MOVED.
-  [[nodiscard]] virtual bool should_forward_to_leader(bool client_follows_redirects) const = 0;
-  // Returns whether a client's write to `group` would be redirected to another node.
-  [[nodiscard]] virtual bool would_redirect_write(GroupId group,
-                                                  bool client_follows_redirects) const = 0;
+  // Returns whether a write to `group` would be redirected to another node, unless it is forwarded.
+  [[nodiscard]] virtual bool would_redirect_write(GroupId group) const = 0;
   using ProgressCallback = std::function<void(const std::optional<ReplicaProgress>&)>;
   // Asks the group's leader for the progress of its followers. Calls `done` once, perhaps before
   // this function returns. Passes nullopt if no leader answers.
@@ -232,10 +229,10 @@ class ReplicatedStore {
   // Runs `work` on the event loop. Any thread may call post().
   virtual void post(std::function<void()> work) = 0;
   // Returns the error text for a refused request to `group`. The text redirects the client only if
-  // `slot` is given. With `use_tls_port`, the redirection names a TLS port.
+  // `slot` is given. The redirection names the leader's `port`.
   [[nodiscard]] virtual std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
                                                          Refusal refusal,
-                                                         bool use_tls_port) const = 0;
+                                                         ClientPort port) const = 0;
   // Returns whether the group lacks disk space: fewer than a majority of its replicas have room for
   // more data.
   [[nodiscard]] virtual bool is_disk_full(GroupId group) const = 0;

@@ -181,7 +181,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Sends an encoded read to the group's leader, which executes it.
   void read_remotely(GroupId group, WriteTicket last_write, std::string encoded_request,
                      Waiter& waiter) override {
-    if (!environment_.lifecycle.is_serving() || !should_forward_request(waiter))
+    if (!environment_.lifecycle.is_serving() || !waiter.must_be_forwarded())
       return waiter.on_failed(Refusal::kNotLeader);
     request_forwarder_.forward_read_to_leader(group, last_write.forwarded_request_id,
                                               encoded_request, waiter);
@@ -203,7 +203,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                             operation.type == OperationType::kTrackRemovals;
     if ((!environment_.lifecycle.is_stopping || is_transaction_cleanup_step(operation)) &&
         can_forward_to_leader(group) &&
-        (is_write_triggered_by_read || should_forward_request(waiter))) {
+        (is_write_triggered_by_read || waiter.must_be_forwarded())) {
       const bool has_origin = waiter.waits_for_outcome();
       if (has_origin) operation.origin = request_forwarder_.next_write_origin(group);
       return {{},
@@ -270,24 +270,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     const bool may_read_on_follower =
         read_only && environment_.config.client.follower_reads != Config::FollowerReadMode::kOff;
     if (!environment_.lifecycle.is_stopping && can_forward_to_leader(group) &&
-        (may_read_on_follower || should_forward_request(waiter))) {
+        (may_read_on_follower || waiter.must_be_forwarded())) {
       return request_forwarder_.request_read_index(group, last_write.forwarded_request_id, waiter);
     }
     environment_.groups.replica(group).start_linearizable_read(last_write.index, waiter);
   }
-  // Returns whether a follower forwards a client's requests to the leader instead of replying
-  // MOVED. With several shards, client.on_follower = "auto" always forwards. This is needed because
-  // clients may have been told that one node serves all slots (cluster/topology.hpp).
-  [[nodiscard]] bool should_forward_to_leader(bool client_follows_redirects) const override {
-    using FollowerPolicy = Config::FollowerRequestPolicy;
-    const FollowerPolicy on_follower = environment_.config.client.on_follower;
-    return on_follower == FollowerPolicy::kForward ||
-           (on_follower == FollowerPolicy::kAuto &&
-            (!client_follows_redirects || !routing_table().is_unsharded_cluster()));
-  }
-  [[nodiscard]] bool would_redirect_write(GroupId group,
-                                          bool client_follows_redirects) const override {
-    return can_forward_to_leader(group) && !should_forward_to_leader(client_follows_redirects);
+  [[nodiscard]] bool would_redirect_write(GroupId group) const override {
+    return can_forward_to_leader(group);
   }
   // A follower sends the query as an empty remote read, so that no deposed leader answers.
   void query_replica_progress(GroupId group, const ProgressCallback& done) override {
@@ -375,12 +364,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.local_member.membership().all_members_support_lua();
   }
   [[nodiscard]] std::string format_refusal_error(GroupId group, std::optional<Slot> slot,
-                                                 Refusal refusal, bool uses_tls) const override {
+                                                 Refusal refusal, ClientPort port) const override {
     return refusals::error_text({environment_.local_member, environment_.groups.replica(group),
                                  environment_.config.client.moved,
                                  environment_.snapshot_exchange.has_incoming_snapshot(group),
                                  environment_.lifecycle.fatal_error.has_value()},
-                                slot, refusal, uses_tls);
+                                slot, refusal, port);
   }
   void send_admin_request(AdminRequest request,
                           std::function<void(CallReply)> send_reply) override {
@@ -443,9 +432,10 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
         environment_.storage, environment_.clock, environment_.post,
         [this](GroupId group, Waiter& waiter) { notify_when_caught_up(group, waiter); },
         [this](GroupId group, Refusal refusal) {
-          const auto slot =
-              !routing_table().is_unsharded_cluster() ? std::nullopt : std::optional<Slot>(0);
-          return format_refusal_error(group, slot, refusal, false);
+          const bool may_redirect = routing_table().is_unsharded_cluster() &&
+                                    environment_.config.client.mode == ServerMode::kCluster;
+          return format_refusal_error(group, may_redirect ? std::optional<Slot>(0) : std::nullopt,
+                                      refusal, {});
         },
         [this] { return environment_.local_member.membership().cluster_id(); },
         [this](GroupId group) {
@@ -606,10 +596,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return has_usable_replica && !raft.is_leader() && raft.last_applied() >= last_write_index &&
            !(was_write_forwarded &&
              request_forwarder_.has_write_in_flight(last_write.forwarded_request_id));
-  }
-  [[nodiscard]] bool should_forward_request(const Waiter& waiter) const {
-    return waiter.must_be_forwarded() ||
-           should_forward_to_leader(waiter.client_follows_redirects());
   }
   // Returns whether this node can forward requests to the group's leader: another node is known to
   // lead, and this node has had no fatal error.

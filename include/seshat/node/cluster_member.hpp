@@ -429,7 +429,11 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .zone = environment_.config.node.zone,
                     .blocks_version_upgrade = !environment_.config.cluster.auto_upgrade,
                     .run_id = environment_.random() | 1,
-                    .relocated_at_ms = environment_.storage.identity().relocated_at_ms},
+                    .relocated_at_ms = environment_.storage.identity().relocated_at_ms,
+                    .cluster_port_offset =
+                        static_cast<std::uint16_t>(environment_.config.client.cluster_port_offset),
+                    .sentinel_port_offset = static_cast<std::uint16_t>(
+                        environment_.config.client.sentinel_port_offset)},
                    environment_.storage.is_new_node(),
                    environment_.storage.identity().fork_addrs},
                   {}),

@@ -40,9 +40,8 @@ class PendingElectionTracker {
       const Replica& replica = shard->replica();
       const std::optional<Leadership> remote_leadership =
           local_member_.placement().find_remote_leadership(shard->id());
-      const bool may_forward =
-          !local_member_.routing().is_unsharded_cluster() ||
-          config_.client.on_follower != Config::FollowerRequestPolicy::kRedirect;
+      const bool may_forward = !local_member_.routing().is_unsharded_cluster() ||
+                               config_.client.mode != ServerMode::kCluster;
       if (remote_leadership ? remote_leadership->leader != NodeId{}
                             : has_usable_leader(replica.raft(), may_forward)) {
         leaderless_since_ms_.erase(shard->id());

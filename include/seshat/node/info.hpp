@@ -108,45 +108,6 @@ inline void append_raft_group_fields(std::string& out, const Replica& replica,
   }
 }
 
-// Appends the INFO section "replication", with the field names of Redis. The section describes the
-// first shard that this node leads. If the node leads no shard, the first shard with a local
-// replica is used.
-inline void append_replication_section(std::string& out, const NodeComponents& node) {
-  std::vector<GroupId> shards = node.local_member.routing().shards();
-  std::erase_if(shards, [&](GroupId id) { return !node.has_local_replica(id); });
-  if (shards.empty()) shards = {kFirstDataGroup};
-  const auto led_shard =
-      std::ranges::find_if(shards, [&](GroupId id) { return node.groups[id].raft().is_leader(); });
-  const GroupId shard = led_shard != shards.end() ? *led_shard : shards.front();
-  const raft::Raft& raft = node.groups[shard].raft();
-  const ClusterMember& local_member = node.local_member;
-  append_field(out, "role", raft.is_leader() ? "master" : "slave");
-  append_field(out, "connected_slaves", raft.is_leader() ? local_member.connected_peer_count() : 0);
-  append_field(out, "master_repl_offset", raft.commit_index().value);
-  if (!raft.is_leader()) {
-    const auto leader_address =
-        split_host_port(local_member.membership().client_addr(raft.leader()));
-    append_field(out, "master_host", leader_address ? leader_address->host : "");
-    append_field(out, "master_port", leader_address ? leader_address->port : 0);
-    append_field(out, "master_link_status", leader_address ? "up" : "down");
-    append_field(out, "master_sync_in_progress",
-                 node.snapshot_exchange.has_incoming_snapshot(shard) ? 1 : 0);
-    append_field(out, "slave_repl_offset", raft.last_applied().value);
-    return append_field(out, "slave_read_only", 1);
-  }
-  // Add a line "slaveN:ip=...,port=...,state=...,offset=..." for each connected member. The offset
-  // is a log index.
-  std::size_t replica_number = 0;
-  for (const raft::PeerStatus& peer : raft.peers()) {
-    const auto address = split_host_port(local_member.membership().client_addr(peer.id));
-    if (!address || !local_member.is_connected(peer.id)) continue;
-    append_field(out, "slave" + std::to_string(replica_number++),
-                 "ip=" + address->host + ",port=" + std::to_string(address->port) +
-                     ",state=" + (peer.needs_snapshot ? "wait_bgsave" : "online") +
-                     ",offset=" + std::to_string(peer.match_index.value));
-  }
-}
-
 // Appends the INFO section "keyspace". It counts only shards with a replica on this node.
 inline void append_keyspace_section(std::string& out, const NodeComponents& node) {
   std::map<std::uint32_t, DatabaseState> totals_by_database;
@@ -335,25 +296,17 @@ inline ClusterStatus cluster_status_of(const NodeComponents& node) {
 }
 
 // Returns the members and the leaders of all shards, for clients.
-inline Topology topology_of(const ClusterMember& local_member, const Config& config) {
+inline Topology topology_of(const ClusterMember& local_member) {
   Topology topology;
   topology.self = local_member.id();
+  topology.cluster_id = local_member.membership().cluster_id();
   for (const auto& [member, addr] : local_member.membership().member_addrs()) {
-    ClusterNode node;
-    node.id = member;
-    if (const auto client_address =
-            split_host_port(local_member.membership().client_addr(member))) {
-      node.host = client_address->host;
-      node.port = client_address->port;
-      node.tls_port = local_member.membership().client_tls_port(member);
-    }
+    ClusterNode node = local_member.membership().addresses_for_clients(member);
     if (const auto peer_address = split_host_port(addr)) node.peer_port = peer_address->port;
-    node.http_addr = local_member.membership().http_addr(member);
     node.connected = local_member.is_connected(member);
     topology.nodes.push_back(std::move(node));
   }
-  local_member.placement().add_shard_state_to(
-      topology, config.client.on_follower != Config::FollowerRequestPolicy::kRedirect);
+  local_member.placement().add_shard_state_to(topology);
   return topology;
 }
 
@@ -491,9 +444,7 @@ class LiveNodeStatusView final : public NodeStatusView {
     }
   }
   [[nodiscard]] const Clock& clock() const override { return components_.clock; }
-  [[nodiscard]] Topology topology() const override {
-    return topology_of(components_.local_member, components_.config);
-  }
+  [[nodiscard]] Topology topology() const override { return topology_of(components_.local_member); }
   [[nodiscard]] ClusterStatus cluster_status() const override {
     return cluster_status_of(components_);
   }
@@ -511,7 +462,6 @@ class LiveNodeStatusView final : public NodeStatusView {
       return append_field(out, "cluster_connections",
                           components_.local_member.connected_peer_count());
     if (section == "memory") return append_memory_fields(out, components_);
-    if (section == "replication") return append_replication_section(out, components_);
     if (section == "persistence") return append_persistence_section(out, components_);
     if (section == "keyspace") return append_keyspace_section(out, components_);
     if (section == "history") out += summarize_history(components_).to_text();
@@ -581,7 +531,7 @@ class LiveNodeStatusView final : public NodeStatusView {
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;
     metrics.id = components_.local_member.id();
-    const Topology topology = topology_of(components_.local_member, components_.config);
+    const Topology topology = topology_of(components_.local_member);
     metrics.shard_count = topology.shards.size();
     metrics.shard_with_leader_count =
         static_cast<std::size_t>(std::ranges::count_if(topology.shards, &ClusterShard::has_leader));

@@ -19,16 +19,15 @@ namespace seshat::refusals {
 // is unknown.
 inline std::string moved_error_text(const Membership& membership,
                                     Config::MovedReplyFormat moved_reply_format, Slot slot,
-                                    NodeId leader, bool uses_tls) {
-  const std::string addr = membership.client_addr(leader);
+                                    NodeId leader, ClientPort port) {
   // Never redirect to this node or to an unknown leader: clients follow MOVED without checking it.
-  if (leader == NodeId{} || leader == membership.self().node_id || addr.empty()) return {};
+  if (leader == NodeId{} || leader == membership.self().node_id) return {};
+  const ClusterNode node = membership.addresses_for_clients(leader);
+  if (node.host.empty()) return {};
   if (moved_reply_format == Config::MovedReplyFormat::kRedis) {
-    const HostPort address = split_host_port(addr).value_or(HostPort{});
-    const std::uint16_t tls_port = uses_tls ? membership.client_tls_port(leader) : 0;
     // As in Redis, an IPv6 address gets no brackets: clients split the address at the last colon.
-    return "MOVED " + std::to_string(slot) + " " + address.host + ":" +
-           std::to_string(tls_port != 0 ? tls_port : address.port);
+    return "MOVED " + std::to_string(slot) + " " + node.host + ":" +
+           std::to_string(node.client_port(port));
   }
   return "MOVED " + std::to_string(leader.value);
 }
@@ -53,7 +52,7 @@ struct RefusalContext {
 // Returns the error that a client gets for `refusal`. `slot` goes into a MOVED error; pass nullopt
 // if the request can't be redirected.
 inline std::string error_text(const RefusalContext& context, std::optional<Slot> slot,
-                              Refusal refusal, bool uses_tls) {
+                              Refusal refusal, ClientPort port) {
   const GroupId group = context.replica.group();
   const Placement& placement = context.local_member.placement();
   switch (refusal) {
@@ -104,10 +103,9 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
   }
   if (context.replica.raft().has_halted()) return "CLUSTERDOWN " + why_halted(context.replica);
   const NodeId leader = placement.leader(group);
-  std::string moved_error =
-      slot ? moved_error_text(context.local_member.membership(), context.moved_reply_format, *slot,
-                              leader, uses_tls)
-           : "";
+  std::string moved_error = slot ? moved_error_text(context.local_member.membership(),
+                                                    context.moved_reply_format, *slot, leader, port)
+                                 : "";
   if (!moved_error.empty()) return moved_error;
   if (placement.has_local_replica(group) && context.is_restoring_snapshot) {
     return "LOADING this node is restoring a snapshot and does not know the leader";

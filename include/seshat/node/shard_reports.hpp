@@ -67,17 +67,13 @@ struct ShardReport {
 // replica.
 class ShardChangeNotifier final : public KeyChangeTracker {
  public:
-  // Creates the notifier for `groups`. Set `uses_cluster_protocol` if clients use the Redis Cluster
-  // protocol. Such clients subscribe on every master. To avoid duplicates, only a shard's leader
-  // then delivers the keyspace events of a sharded database.
   ShardChangeNotifier(LocalGroups& groups, ClusterMember& local_member, PubSubRelay& pubsub_relay,
-                      const Clock& clock, bool uses_cluster_protocol)
+                      const Clock& clock)
       : groups_(groups),
         placement_(local_member.placement()),
         pubsub_relay_(pubsub_relay),
         local_member_(local_member),
-        clock_(clock),
-        uses_cluster_protocol_(uses_cluster_protocol) {}
+        clock_(clock) {}
 
   // ---- for the clients of this node
   [[nodiscard]] bool start_tracking_ready_keys(GroupId id) override {
@@ -248,7 +244,6 @@ class ShardChangeNotifier final : public KeyChangeTracker {
   PubSubRelay& pubsub_relay_;
   ClusterMember& local_member_;
   const Clock& clock_;
-  const bool uses_cluster_protocol_;
   std::array<ShardReportingState, kMaxGroups> shard_states_;
   // Whether another node has asked this node to report the key changes of some shard.
   bool has_listening_nodes_ = false;
@@ -423,13 +418,14 @@ inline void ShardChangeNotifier::deliver_events_locally(GroupId id,
   state_of(id).last_delivered_index = std::max(delivered_index, events.back().index);
   for (const KeyEvent& event : events) {
     if (event.index <= delivered_index) continue;
-    const bool is_leader_only_event = uses_cluster_protocol_ &&
-                                      event.kind == KeyEvent::Kind::kChange &&
-                                      local_member_.routing().is_database_sharded(event.database);
-    if (is_leader_only_event && !groups_[id].was_leader_at_index(event.index)) continue;
+    // Cluster clients subscribe on every master, so only a shard's leader sends them its events.
+    const bool skips_cluster_clients =
+        event.kind == KeyEvent::Kind::kChange &&
+        local_member_.routing().is_database_sharded(event.database) &&
+        !groups_[id].was_leader_at_index(event.index);
     visit_notifications(event, groups_[id].key_event_classes(), [&](const auto&... message) {
       pubsub_relay_.deliver_message_from_log(id, event.index, event.preceding_message_id,
-                                             message...);
+                                             message..., skips_cluster_clients);
     });
   }
 }

@@ -19,7 +19,6 @@
 #define SESHAT_SERVER_BLOCKED_CLIENTS_HPP
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <iterator>
@@ -194,9 +193,8 @@ class BlockedClients {
   std::set<Id> in_flight_request_ids_;
   std::set<std::pair<std::uint64_t, Id>> timer_queue_;
   // For each Raft group, whether this node redirected its writes at the last check. A change to
-  // true means that waiting clients may have to be redirected. Index 1 is for clients that can
-  // follow redirects, and index 0 for those that can't.
-  std::map<GroupId, std::array<bool, 2>> was_redirecting_by_group_;
+  // true means that waiting clients may have to be redirected.
+  std::map<GroupId, bool> was_redirecting_by_group_;
   // Work for run_wakeups_and_timeouts(): requests to retry, and keys whose waiters must be woken.
   // The work is deferred to avoid recursion, because one wake-up can cause another.
   std::vector<Id> request_ids_to_retry_;
@@ -428,12 +426,8 @@ inline void BlockedClients::handle_deadlines(std::uint64_t now_ms) {
 
 inline bool BlockedClients::run_wakeups_and_timeouts(ReplicatedStore& store, std::uint64_t now_ms) {
   for (auto& [group, redirected_before] : was_redirecting_by_group_) {
-    const std::array<bool, 2> redirects_now = {store.would_redirect_write(group, false),
-                                               store.would_redirect_write(group, true)};
-    const bool has_begun_redirecting =
-        (redirects_now[0] && !redirected_before[0]) || (redirects_now[1] && !redirected_before[1]);
-    redirected_before = redirects_now;
-    if (has_begun_redirecting) redirect_waiters(group);
+    const bool redirects_now = store.would_redirect_write(group);
+    if (!std::exchange(redirected_before, redirects_now) && redirects_now) redirect_waiters(group);
     const ReadyKeys ready_keys = store.key_change_tracker().take_ready_keys(group);
     if (ready_keys.all_keys_changed) wake_all_in_raft_group(group);
     for (const auto* entry : ready_keys.keys_sorted_by_ready_sequence())

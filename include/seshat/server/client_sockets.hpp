@@ -44,7 +44,8 @@ namespace seshat {
 
 // A port that clients connect to.
 struct ClientListener {
-  explicit ClientListener(asio::io_context& io) : acceptor(io), reserved_fd_socket_(io) {}
+  explicit ClientListener(asio::io_context& io, ClientPort client_port = {})
+      : port(client_port), acceptor(io), reserved_fd_socket_(io) {}
 
   // Binds to the address. Clients can connect only after start_listening(). `setting_name` is the
   // setting that holds the address, for error messages.
@@ -87,6 +88,7 @@ struct ClientListener {
     return is_accepted;
   }
 
+  const ClientPort port;
   asio::ip::tcp::acceptor acceptor;
   bool is_accepting = false;
   // The setting's name and value, such as "node.client_addr 127.0.0.1:6379", for error messages.

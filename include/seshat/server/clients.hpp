@@ -101,7 +101,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void refresh_permissions();
 
   // ---- Iterations of the event loop
-  void accept(ClientListener& listener, bool uses_tls, asio::error_code& error);
+  void accept(ClientListener& listener, asio::error_code& error);
   // Executes requests of the program that embeds the server.
   void execute_in_process(std::string requests, InProcessClients::ReplyCallback on_replies) {
     in_process_clients_.submit_requests(std::move(requests), resp_limits_, std::move(on_replies));
@@ -246,7 +246,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   static constexpr std::uint64_t kAclUsersLoadTimeoutMs = 3000;
 
   // Accepting connections
-  void add_client(Tcp::socket socket, IoThread* io_thread, bool uses_tls);
+  void add_client(Tcp::socket socket, IoThread* io_thread, ClientPort port);
   void refuse_client(Tcp::socket socket, IoThread* io_thread, Session session,
                      std::string_view error_text);
   void remove_from_unauthenticated(Client& client) {
@@ -422,7 +422,7 @@ inline Clients::Clients(Dependencies dependencies, const Config& config)
   // its own range of ids. They stay below 2^53, because some clients parse them as doubles.
   constexpr std::uint64_t kIdsPerNode = 1'000'000'000'000;
   constexpr std::uint64_t kIdRangeCount = 9'000;
-  if (config.client.on_follower != Config::FollowerRequestPolicy::kRedirect)
+  if (config.client.mode != ServerMode::kCluster)
     next_client_id_ += (config.node.id - 1) % kIdRangeCount * kIdsPerNode;
   io_threads_.start(config.node.threads - 1);
 }
@@ -506,19 +506,20 @@ inline void Clients::refresh_permissions() {
 // Accepts the next client, or refuses it if no file descriptor is left. Descriptors can run out
 // before the client limit is reached. For example, a program that embeds the server may have opened
 // many files.
-inline void Clients::accept(ClientListener& listener, bool uses_tls, asio::error_code& error) {
+inline void Clients::accept(ClientListener& listener, asio::error_code& error) {
   IoThread* io_thread = io_threads_.thread_for_new_client(clients_.size());
   Tcp::socket socket = listener.accept(io_threads_.io_context_for(io_thread), error);
-  if (!error) return add_client(std::move(socket), io_thread, uses_tls);
+  if (!error) return add_client(std::move(socket), io_thread, listener.port);
   if (!ClientListener::is_out_of_descriptors_error(error)) return;
-  const std::string error_reply = uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
+  const std::string error_reply =
+      listener.port.uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
   if (!listener.refuse_next_client(error_reply)) return;
   ++dependencies_.control.stats.connections_rejected;
   dependencies_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
 }
 
-inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool uses_tls) {
+inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, ClientPort port) {
   ++dependencies_.control.stats.connections_received;
   const std::optional<ConnectionAddresses> addresses = addresses_of(socket);
   if (!addresses) return;  // the client has disconnected
@@ -526,7 +527,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   socket.non_blocking(true, ignored);
   socket.set_option(Tcp::no_delay(true), ignored);
   enable_tcp_keepalive(socket);
-  Session session;
+  Session session = control().new_session(port);
   session.id = next_client_id_++;
   session.address = addresses->remote;
   session.local_address = addresses->local;
@@ -546,7 +547,7 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   const bool is_overloaded = clients_.size() >= max_clients_ || !is_under_client_memory_limit();
   const bool must_refuse = is_overloaded || is_denied;
   if (must_refuse) ++dependencies_.control.stats.connections_rejected;
-  if (must_refuse && !uses_tls) {
+  if (must_refuse && !port.uses_tls) {
     return refuse_client(std::move(socket), io_thread, std::move(session),
                          is_overloaded ? kMaxClientsError : kProtectedModeError);
   }
@@ -555,14 +556,13 @@ inline void Clients::add_client(Tcp::socket socket, IoThread* io_thread, bool us
   if (is_overloaded || (must_refuse && handshake_deadlines_.size() >= kMaxHandshakesForErrorReply))
     return;
   connection_commands::reset_to_default_user(session, access_control_);
-  session.uses_tls = uses_tls;
   auto client = std::make_shared<Client>(std::move(socket), io_thread, *this, resp_limits_,
                                          std::move(session), memory_bytes_);
   client->last_io_at_ms = now_ms();
   client->is_denied_by_protected_mode = must_refuse;
   clients_.emplace(client->id(), client);
   if (io_thread != nullptr) io_thread->increment_client_count();
-  if (uses_tls) start_tls_handshake(client);
+  if (port.uses_tls) start_tls_handshake(client);
   client->is_tracked_as_unauthenticated = !client->has_completed_login();
   if (client->is_tracked_as_unauthenticated) {
     unauthenticated_connections_.add(client->id(),
@@ -728,7 +728,8 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
     if (found == clients_.end() || found->second->connection.is_closing()) continue;
     Connection& connection = found->second->connection;
     const Session& session = connection.session();
-    if (message.tls_filter && *message.tls_filter != session.uses_tls) continue;
+    if (message.tls_filter && *message.tls_filter != session.port.uses_tls) continue;
+    if (message.skips_cluster_clients && !session.wants_forwarding) continue;
     const resp::Protocol protocol = session.protocol;
     SharedText& encoded_message = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
     if (!encoded_message)

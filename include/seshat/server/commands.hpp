@@ -27,10 +27,14 @@
 #include "seshat/server/commands/info.hpp"
 #include "seshat/server/commands/operator.hpp"
 #include "seshat/server/commands/pubsub.hpp"
+#include "seshat/server/commands/replication.hpp"
 #include "seshat/server/commands/sentinel.hpp"
 #include "seshat/server/control.hpp"
 
 namespace seshat {
+
+inline constexpr std::string_view kClusterDisabledError =
+    "ERR This instance has cluster support disabled";
 
 namespace server_detail {
 
@@ -40,7 +44,7 @@ template <class = void>
       {kv::commands(), acl_commands::kCommands, admin_commands::kCommands,
        client_commands::kCommands, cluster_commands::kCommands, command_docs::kCommands,
        connection_commands::kCommands, info_commands::kCommands, operator_commands::kCommands,
-       pubsub_commands::kCommands, sentinel_commands::kCommands});
+       pubsub_commands::kCommands, replication::kCommands, sentinel_commands::kCommands});
   return kIndex;
 }
 
@@ -73,6 +77,8 @@ CommandTable all_commands() {
   };
   const Command* command = server_detail::command_index().find(args[0]);
   if (command == nullptr) return reply_with_error(command_docs::unknown_command_error(args));
+  if (session.mode == ServerMode::kSentinel && !sentinel_commands::is_served_by_sentinel(*command))
+    return reply_with_error(sentinel_commands::unknown_command_error(*command));
   const Command& top_level_command = *command;
   const bool asks_for_help = !top_level_command.subcommands.empty() && args.size() == 2 &&
                              equals_ignoring_case(args[1], "help");
@@ -83,6 +89,9 @@ CommandTable all_commands() {
   if (!has_valid_arity(*command, args.size()))
     return reply_with_error(wrong_arity_error(command->name));
   if (!session.authenticated && !command->has_flag(kNoAuth)) return reply_with_error(kNoAuthError);
+  if (!top_level_command.subcommands.empty() && session.is_standalone() &&
+      top_level_command.name == "cluster")
+    return reply_with_error(kClusterDisabledError);
   if (asks_for_help) {
     command_docs::write_help(top_level_command, reply);
     return nullptr;

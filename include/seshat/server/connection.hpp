@@ -245,7 +245,7 @@ class Connection {
   // Cleans up after the socket was closed. Further replies are discarded.
   void on_disconnected() {
     is_closing_ = true;
-    server_control_.subscriptions.remove_all(session_.id, session_.subscriber);
+    server_control_.subscriptions_for(session_).remove_all(session_.id, session_.subscriber);
     server_control_.tracked_keys.disable_tracking(session_.id, session_.tracking);
     executor_.on_disconnect();
     reply_queue_.discard_output();

@@ -58,10 +58,10 @@ struct Session {
   std::uint32_t database = 0;                             // set by SELECT
   std::uint32_t database_count = kStandardDatabaseCount;  // the setting client.databases
   bool read_only = false;                                 // set by READONLY
-  // Whether this is a cluster-aware client: it has sent CLUSTER SLOTS, SHARDS or NODES.
-  bool is_cluster_aware = false;
-  // Whether the node forwards requests to the leader instead of replying with MOVED. Set by
-  // SESHAT.FORWARD.
+  ClientPort port;                         // the port that the client has connected to
+  ServerMode mode = ServerMode::kCluster;  // the kind of server that this port is
+  // Whether the node forwards requests to the leader instead of replying with MOVED. At a cluster's
+  // port, only SESHAT.FORWARD sets it.
   bool wants_forwarding = false;
   // A bit mask of the Raft groups that this client has written to. WAIT checks these groups.
   std::uint64_t written_groups_mask = 0;
@@ -91,7 +91,6 @@ struct Session {
   bool skips_next_reply = false;                   // set by CLIENT REPLY SKIP
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   TraceHandle current_trace;        // trace of the request that is being executed
-  bool uses_tls = false;            // the client uses TLS, so redirections name TLS ports
   bool wants_rdb_only = false;      // REPLCONF rdb-only 1: SYNC sends only an RDB file
   Subscriber subscriber;            // the client's Pub/Sub subscriptions
   bool can_subscribe = true;        // false for in-process clients, which can't receive messages
@@ -102,6 +101,10 @@ struct Session {
     std::size_t total_bytes = 0;  // what counts against maxmemory-clients
   } buffer_sizes;                 // for CLIENT LIST
 
+  // Returns whether the client sees one Redis server that is not part of a cluster.
+  [[nodiscard]] bool is_standalone() const {
+    return mode == ServerMode::kStandalone || mode == ServerMode::kReplicated;
+  }
   // Returns whether `command` must be queued until EXEC. After MULTI, this is true of most
   // commands.
   [[nodiscard]] bool should_queue(const Command& command) const {
@@ -127,6 +130,10 @@ class ServerControl {
   RequestTracer tracer;
   MonitorFeed monitor_feed;
   Subscriptions subscriptions;
+  Subscriptions sentinel_subscriptions;  // the clients of the Sentinel port get only its events
+  [[nodiscard]] Subscriptions& subscriptions_for(const Session& session) {
+    return session.mode == ServerMode::kSentinel ? sentinel_subscriptions : subscriptions;
+  }
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
   ScriptHistory script_history;
   // Announces a new leader to Redis Sentinel clients.
@@ -134,25 +141,26 @@ class ServerControl {
   const Logger* client_event_logger = nullptr;  // logs exceeded limits and audited commands
   // The comma-separated names under which SENTINEL MASTERS lists the leader.
   std::string sentinel_master_names = "mymaster";
-  // Whether the node presents itself as a standalone Redis server by default; see client.mode.
-  bool is_standalone_by_default = false;
-  // Returns whether the node presents itself to this client as a standalone Redis server. Hiding
-  // the cluster helps tools that would otherwise use only database 0.
-  [[nodiscard]] bool acts_as_standalone(const Session& session) const {
-    return is_standalone_by_default && !session.is_cluster_aware;
+  // Returns those names, and "dbN" for each database that lives in one of several shards.
+  [[nodiscard]] std::vector<std::string> master_names(const Session& session) const {
+    std::vector<std::string> names;
+    for (const std::string_view name : split(sentinel_master_names, ", ")) names.emplace_back(name);
+    for (std::uint32_t i = 1; i < session.database_count; ++i) {
+      if (routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
+        names.push_back("db" + std::to_string(i));
+    }
+    return names;
   }
-  Config::FollowerRequestPolicy follower_policy = Config::FollowerRequestPolicy::kRedirect;
-  // Returns whether this client can use any node as if it were the only server.
-  [[nodiscard]] bool acts_as_one_server(const Session& session) const {
-    using Policy = Config::FollowerRequestPolicy;
-    return session.wants_forwarding || follower_policy == Policy::kForward ||
-           (follower_policy == Policy::kAuto && !session.is_cluster_aware);
-  }
-  bool always_reports_raft_role = false;  // see client.role
-  // Returns whether the node calls itself a master to this client, even while it is a follower.
-  [[nodiscard]] bool acts_as_master(const Session& session) const {
-    return acts_as_one_server(session) && !always_reports_raft_role && !session.is_cluster_aware &&
-           !session.read_only;
+  ServerMode main_port_mode = ServerMode::kCluster;  // the setting client.mode
+  // Returns the initial state of a connection to `port`.
+  [[nodiscard]] Session new_session(ClientPort port = {}) const {
+    Session session;
+    session.port = port;
+    session.mode = main_port_mode;
+    if (port.kind == ClientPort::Kind::kCluster) session.mode = ServerMode::kCluster;
+    if (port.kind == ClientPort::Kind::kSentinel) session.mode = ServerMode::kSentinel;
+    session.wants_forwarding = session.is_standalone();
+    return session;
   }
   // Whether shutdown has begun. The node stops once the requests in flight are answered.
   bool is_shutting_down = false;
@@ -196,12 +204,8 @@ class ServerControl {
   void apply_startup_settings(const Config::Client& client_settings, const Logger& logger) {
     client_event_logger = &logger;
     sentinel_master_names = client_settings.master_names;
-    is_standalone_by_default =
-        client_settings.on_follower == Config::FollowerRequestPolicy::kAuto &&
-        client_settings.mode == Config::ReportedServerMode::kAuto;
-    follower_policy = client_settings.on_follower;
-    always_reports_raft_role = client_settings.role == Config::ReportedRole::kRaft ||
-                               client_settings.mode == Config::ReportedServerMode::kCluster;
+    main_port_mode = client_settings.mode;
+    if (main_port_mode == ServerMode::kReplicated) switch_master_announcer.use_one_master();
     for (const std::string_view name : split(sentinel_master_names, ", "))
       switch_master_announcer.add_master_name(name);
   }
@@ -224,6 +228,19 @@ class ServerControl {
                                                                   {"setting", setting}});
     }
   }
+  // Logs that a standalone port has refused CLUSTER, at most once an hour. This is no warning,
+  // because many other clients send that command as a probe.
+  void log_refused_cluster_command(const Session& session) {
+    constexpr std::uint64_t kIntervalMs = 3'600'000;
+    if (client_event_logger == nullptr || now_ms() < next_cluster_advice_at_ms) return;
+    next_cluster_advice_at_ms = now_ms() + kIntervalMs;
+    client_event_logger->info(
+        "refused CLUSTER, because this port is a standalone server. Many clients only probe with "
+        "it. " +
+            std::string(kAdviceForClusterClients) + ", or else client.mode = \"cluster\"",
+        {{"client", session.address}, {"library", session.lib_name}});
+  }
+  std::uint64_t next_cluster_advice_at_ms = 0;
   // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names
   // the exceeded setting, as CONFIG SET spells it.
   void record_client_eviction(const Session& session, std::uint64_t used_bytes,

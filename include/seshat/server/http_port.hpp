@@ -69,8 +69,8 @@ struct BoundHttpEndpoint {
     // Skip the ports that this node uses for other services. The OS would not report a conflict,
     // because those sockets are not listening yet.
     const std::string port_suffix = ":" + std::to_string(port);
-    if (config.node.client_addr.ends_with(port_suffix) ||
-        config.node.internal_addr.ends_with(port_suffix) || config.client.tls_port == port)
+    if (config.node.internal_addr.ends_with(port_suffix) ||
+        std::ranges::count(config.client_ports(), port, &Config::ClientListenPort::number) != 0)
       continue;
     if (Result<BoundHttpEndpoint> fallback_endpoint =
             open_endpoint_on_port(port, join_host_port(address->host, port)))

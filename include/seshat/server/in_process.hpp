@@ -36,7 +36,7 @@ class InProcessClients final : private ConnectionHost {
   // `on_replies` with the replies.
   void submit_requests(std::string&& encoded_requests, const resp::Limits& limits,
                        ReplyCallback&& on_replies) {
-    Session session;
+    Session session = parent_host_.control().new_session();
     session.id = next_client_id_++;
     session.address = session.local_address = "127.0.0.1:0";
     session.can_subscribe = false;

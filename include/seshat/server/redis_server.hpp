@@ -26,6 +26,7 @@
 #include <csignal>
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <filesystem>
 #include <functional>
 #include <memory>
@@ -333,8 +334,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   // Wakes the event loop when writes that were delayed for batching must be sent.
   LoopTimer proposal_batch_timer_{loop_};
   bool is_batch_timer_armed_ = false;
-  ClientListener plaintext_listener_{loop_.io_context()};
-  ClientListener tls_listener_{loop_.io_context()};
+  std::deque<ClientListener> listeners_;         // in the order of Config::client_ports()
   std::optional<TraceExporter> trace_exporter_;  // nullopt if traces are not exported
   std::unique_ptr<LocalNode> node_;
   std::optional<Clients> clients_;       // all client connections; created by start_services()
@@ -428,13 +428,12 @@ inline Result<void> RedisServer::bind_client_ports() {
   const std::optional<HostPort> address = split_host_port(startup_config_.node.client_addr);
   if (!address)
     return Error{"node.client_addr " + startup_config_.node.client_addr + " is not an address"};
-  if (!startup_config_.client.tls_only) {
-    Result<void> bind_result =
-        plaintext_listener_.bind(address->host, address->port, "node.client_addr");
+  for (const auto& [port, number, setting_path] : startup_config_.client_ports()) {
+    Result<void> bind_result = listeners_.emplace_back(loop_.io_context(), port)
+                                   .bind(address->host, number, std::string(setting_path));
     if (!bind_result) return bind_result;
   }
-  if (startup_config_.client.tls_port == 0) return {};
-  return tls_listener_.bind(address->host, startup_config_.client.tls_port, "client.tls_port");
+  return {};
 }
 
 // Opens the HTTP port. This happens early in startup, so that liveness probes succeed while the
@@ -476,8 +475,8 @@ inline Result<void> RedisServer::start_services() {
         [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
   }
   if (Result<void> load_result = load_acl_file_users(); !load_result) return load_result;
-  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
-    if (Result<void> listen_result = listener->start_listening(); !listen_result)
+  for (ClientListener& listener : listeners_) {
+    if (Result<void> listen_result = listener.start_listening(); !listen_result)
       return listen_result;
   }
   return open_sql();
@@ -613,8 +612,8 @@ inline void RedisServer::ensure_accepting_clients() {
         anonymous_bytes - std::min(anonymous_bytes, node_->status_view().storage_memory_bytes());
   }
   if (!has_reported_ready_ && !is_shutting_down) report_readiness();
-  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
-    if (!listener->is_accepting && listener->acceptor.is_open()) start_accept_loop(*listener);
+  for (ClientListener& listener : listeners_) {
+    if (!listener.is_accepting && listener.acceptor.is_open()) start_accept_loop(listener);
   }
 }
 
@@ -626,10 +625,11 @@ inline void RedisServer::report_readiness() {
   const bool is_first_report = logged_not_ready_reason_.empty();
   if (wait_reason.empty()) {
     has_reported_ready_ = true;
-    const bool has_plaintext_port = plaintext_listener_.acceptor.is_open();
+    const bool has_plaintext_port = !listeners_.empty() && !listeners_.front().port.uses_tls;
     logger_.info("ready for clients",
                  {{"address", has_plaintext_port ? startup_config_.node.client_addr : "none"},
                   {"tls_port", startup_config_.client.tls_port},
+                  {"mode", config::kServerModes[static_cast<std::size_t>(main_port_mode)]},
                   {"data", startup_config_.node.data_dir}});
   } else {
     if (wait_reason == logged_not_ready_reason_) return;
@@ -649,7 +649,7 @@ inline void RedisServer::start_accept_loop(ClientListener& listener) {
   listener.is_accepting = true;
   const auto on_listener_ready = [this, &listener](asio::error_code error) {
     if (!listener.acceptor.is_open()) return;
-    if (!error) clients_->accept(listener, &listener == &tls_listener_, error);
+    if (!error) clients_->accept(listener, error);
     if (!error || ClientListener::is_empty_backlog_error(error)) return start_accept_loop(listener);
     // accept() has failed, usually for lack of memory. The next tick starts accepting again.
     logger_.warn("could not accept a client", {{"reason", error.message()}});
@@ -690,13 +690,13 @@ inline void RedisServer::begin_shutdown() {
   if (metrics_and_event_publisher_) metrics_and_event_publisher_->write_stop_event();
   shutdown_deadline_ms_ = read_clock_ms() + timeouts::kShutdownMs;
   asio::error_code ignored_error;
-  for (ClientListener* listener : {&plaintext_listener_, &tls_listener_}) {
+  for (ClientListener& listener : listeners_) {
     // Accept the clients in the listen backlog. They are connected and may have sent a request.
     asio::error_code error;
-    for (int i = 0; i < SOMAXCONN && listener->is_accepting && !error; ++i) {
-      clients_->accept(*listener, listener == &tls_listener_, error);
+    for (int i = 0; i < SOMAXCONN && listener.is_accepting && !error; ++i) {
+      clients_->accept(listener, error);
     }
-    listener->acceptor.close(ignored_error);
+    listener.acceptor.close(ignored_error);
   }
   clients_->begin_shutdown();
   node_->begin_shutdown();
@@ -828,12 +828,8 @@ inline std::optional<std::string> RedisServer::change_settings(
 
 inline void RedisServer::append_info(std::string_view section, std::string& out) const {
   if (section == "server") {
-    const ClientListener& listener =
-        plaintext_listener_.acceptor.is_open() ? plaintext_listener_ : tls_listener_;
-    asio::error_code ignored_error;  // local_endpoint() fails once shutdown has begun
-    return info_commands::append_process_info(
-        run_id_, listener.acceptor.local_endpoint(ignored_error).port(), clients_->has_io_threads(),
-        (now_ms() - started_at_ms_) / 1000, out);
+    return info_commands::append_process_info(run_id_, clients_->has_io_threads(),
+                                              (now_ms() - started_at_ms_) / 1000, out);
   }
   if (section == "clients") clients_->append_info_section(out);
   if (section == "memory") {

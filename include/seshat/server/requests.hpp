@@ -189,9 +189,7 @@ class Request : public Waiter, public OrderedRequest {
   void on_read_allowed() override {}
   void on_failed(Refusal /*refusal*/) override {}
   [[nodiscard]] bool wants_reply() const override;
-  // Returns whether the client is assumed to follow MOVED redirects.
-  [[nodiscard]] bool client_follows_redirects() const override;
-  [[nodiscard]] bool must_be_forwarded() const override { return route.must_forward; }
+  [[nodiscard]] bool must_be_forwarded() const override;
   [[nodiscard]] std::uint64_t connection_id() const override;
   [[nodiscard]] TraceHandle trace_handle() const override;
 
@@ -405,16 +403,14 @@ class InFlightRequests {
     return route_or_reply_error(RouteBuilder(routing, session).add(transaction));
   }
   // Returns whether a follower forwards this client's requests, instead of redirecting the client.
-  [[nodiscard]] bool should_forward() const {
-    return session.wants_forwarding ||
-           host.store().should_forward_to_leader(session.is_cluster_aware);
-  }
+  [[nodiscard]] bool should_forward() const { return session.wants_forwarding; }
   [[nodiscard]] bool should_forward(const Route& route) const {
     return route.must_forward || should_forward();
   }
   [[nodiscard]] std::string refusal_text(const Route& route, Refusal refusal) const {
-    const std::optional<Slot> slot = route.must_forward ? std::nullopt : std::optional(route.slot);
-    return host.store().format_refusal_error(route.group, slot, refusal, session.uses_tls);
+    const std::optional<Slot> slot =
+        should_forward(route) ? std::nullopt : std::optional(route.slot);
+    return host.store().format_refusal_error(route.group, slot, refusal, session.port);
   }
 
   // Checks that all nodes support Lua, if the operation needs it. On failure, replies with an error
@@ -624,7 +620,7 @@ inline Request::Request(InFlightRequests& connection_requests, const Command* re
       command(request_command) {}
 
 inline bool Request::wants_reply() const { return !requests.is_disconnected; }
-inline bool Request::client_follows_redirects() const { return requests.session.is_cluster_aware; }
+inline bool Request::must_be_forwarded() const { return requests.should_forward(route); }
 inline std::uint64_t Request::connection_id() const { return requests.session.id; }
 inline bool Request::waits_for_outcome() const {
   return access != Access::kRead && requests.should_forward(route);

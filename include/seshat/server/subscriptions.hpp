@@ -48,9 +48,10 @@ struct PublishedMessage {
   bool is_sharded = false;  // sent with SPUBLISH
   // If set, only TLS clients (true) or only non-TLS clients (false) get the message.
   std::optional<bool> tls_filter = {};
-  std::uint32_t database = 0;     // database that the publisher has selected
-  bool counts_all_nodes = false;  // the publisher wants the number of receivers on all nodes
-  GroupId preceding_shard = {};   // see Session::last_message_shard
+  bool skips_cluster_clients = false;  // only clients whose commands are forwarded get it
+  std::uint32_t database = 0;          // database that the publisher has selected
+  bool counts_all_nodes = false;       // the publisher wants the number of receivers on all nodes
+  GroupId preceding_shard = {};        // see Session::last_message_shard
 
   [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
@@ -278,12 +279,15 @@ class SwitchMasterAnnouncer {
     if (master_names_.size() < kMaxMasterNames && name.size() <= kMaxMasterNameBytes)
       master_names_.emplace(name);
   }
+  // Makes all names stand for the first shard, because only its leader calls itself a master.
+  void use_one_master() { has_one_master_ = true; }
   // Returns the shard for a Sentinel master name. "db3" means the shard of database 3. A name of
   // any other form means the first shard.
-  [[nodiscard]] static GroupId shard_for_master_name(const RoutingTable& routing,
-                                                     std::string_view name) {
-    const auto database =
-        name.starts_with("db") ? parse_number<std::uint32_t>(name.substr(2)) : std::nullopt;
+  [[nodiscard]] GroupId shard_for_master_name(const RoutingTable& routing,
+                                              std::string_view name) const {
+    const auto database = name.starts_with("db") && !has_one_master_
+                              ? parse_number<std::uint32_t>(name.substr(2))
+                              : std::nullopt;
     return routing.shard_of(database.value_or(0), 0);
   }
   // Returns the node that was last passed to record_new_leader() for `shard`.
@@ -304,7 +308,7 @@ class SwitchMasterAnnouncer {
     Announcements announcements;
     if (old_leader.id == NodeId{}) return announcements;
     const auto format_address = [](const ClusterNode& master, bool uses_tls) {
-      return " " + master.host + " " + std::to_string(master.client_port(uses_tls));
+      return " " + master.host + " " + std::to_string(master.client_port({.uses_tls = uses_tls}));
     };
     for (const std::string& name : master_names_) {
       if (shard_for_master_name(routing, name) != shard) continue;
@@ -318,6 +322,7 @@ class SwitchMasterAnnouncer {
 
  private:
   std::set<std::string, std::less<>> master_names_;
+  bool has_one_master_ = false;
   std::array<ClusterNode, kMaxGroups> last_known_leaders_;  // indexed by group id
 };
 

@@ -85,7 +85,7 @@ class Users {
         "+acl|whoami +client|getname +client|id +client|info +client|reply +client|setinfo "
         "+client|setname +cluster -cluster|countkeysinslot -cluster|getkeysinslot +command +echo "
         "+info +lastsave +ping +readonly +readwrite +role +select +sentinel +seshat.members "
-        "+seshat.status +time";
+        "+seshat.shards +seshat.status +time";
     ++change_count_;
     acl::User user = acl::default_user();
     user.is_enabled = default_account().user.is_enabled;

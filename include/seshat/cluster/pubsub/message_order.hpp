@@ -41,8 +41,8 @@ class MessageReorderBuffer {
   // If the waiting messages exceed this total size, the oldest ones stop waiting.
   static constexpr std::size_t kMaxQueuedBytes = 16 << 20;
 
-  using DeliverCallback =
-      std::function<void(bool is_sharded, std::string_view channel, std::string_view payload)>;
+  using DeliverCallback = std::function<void(bool is_sharded, std::string_view channel,
+                                             std::string_view payload, bool skips_cluster_clients)>;
 
   MessageReorderBuffer(const Clock& clock, DeliverCallback deliver)
       : clock_(clock), deliver_(std::move(deliver)) {}
@@ -51,14 +51,16 @@ class MessageReorderBuffer {
   // caller must deliver the message now. Otherwise queues the message for deliver_ready_messages().
   [[nodiscard]] bool pass_through_or_queue(PubSubMessageId id, PubSubMessageId predecessor,
                                            bool is_sharded, std::string_view channel,
-                                           std::string_view payload) {
+                                           std::string_view payload,
+                                           bool skips_cluster_clients = false) {
     SourceQueue& source = source_queues_[id.source];
     if (source.waiting_messages.empty() && is_handled_or_lost(predecessor)) {
       mark_handled(id);
       return true;
     }
     source.waiting_messages.push_back({id.number, predecessor, clock_.now_ms() + kMaxWaitMs,
-                                       is_sharded, std::string(channel), std::string(payload)});
+                                       is_sharded, skips_cluster_clients, std::string(channel),
+                                       std::string(payload)});
     queued_bytes_ += source.waiting_messages.back().size_bytes();
     may_have_ready_messages_ = may_have_ready_messages_ || queued_bytes_ > kMaxQueuedBytes;
     return false;
@@ -95,6 +97,7 @@ class MessageReorderBuffer {
     PubSubMessageId predecessor;  // the message that must be delivered first
     std::uint64_t deadline_ms;
     bool is_sharded;
+    bool skips_cluster_clients;
     std::string channel;
     std::string payload;
 
@@ -125,7 +128,7 @@ class MessageReorderBuffer {
     source.waiting_messages.pop_front();
     queued_bytes_ -= message.size_bytes();
     mark_handled({node, message.number});
-    deliver_(message.is_sharded, message.channel, message.payload);
+    deliver_(message.is_sharded, message.channel, message.payload, message.skips_cluster_clients);
   }
   // Delivers the messages whose predecessors were handled. Returns whether it delivered any.
   bool deliver_unblocked_messages() {

@@ -175,7 +175,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
   const auto value_if_reported = [&](auto get_field) {
     return status ? std::optional<std::uint64_t>(get_field(*status)) : std::nullopt;
   };
-  reply.map(17);
+  reply.map(18);
   reply.field("node", member.info.id.value);
   reply.field("address",
               member.info.client_addr.empty() ? member.info.addr : member.info.client_addr);
@@ -209,6 +209,7 @@ inline void write_status_row(const StatusRow& row, const RoutingTable& routing,
   const std::uint64_t priority = member.status ? member.status->leader_priority : 0;
   write_optional_number_field(reply, "leader-priority",
                               priority != 0 ? std::optional(priority) : std::nullopt);
+  reply.field("tls-port", member.info.client_tls_port);
 }
 
 }  // namespace detail

@@ -2,6 +2,7 @@
 // seshat/server/commands/cluster.hpp - CLUSTER: how clients of Redis Cluster find the leaders.
 //
 // The node answers from its local state, without Raft. Replies have the layout of Redis 7.4.
+// Only a port that is a cluster has this command (config/client_port.hpp).
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_CLUSTER_HPP
@@ -25,8 +26,6 @@
 namespace seshat::cluster_commands {
 
 inline void cluster_info(const LocalCall& call) {
-  if (call.server.acts_as_standalone(call.session))
-    return call.reply().error("ERR This instance has cluster support disabled");
   const Topology topology = call.server.topology();
   const std::string epoch_text = std::to_string(topology.epoch.value);
   std::size_t ok_slot_count = 0;
@@ -120,7 +119,7 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
   const bool is_self = node.id == topology.self;
   const bool is_up = is_self || node.connected;
   std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
-                     std::to_string(node.client_port(session.uses_tls)) + "@" +
+                     std::to_string(node.client_port(session.port)) + "@" +
                      std::to_string(node.peer_port) + " ";
   line += is_self ? "myself," : "";
   line += is_master ? "master" : "slave";
@@ -137,7 +136,7 @@ inline void write_node_for_cluster_slots(const ClusterNode& node, const Session&
                                          resp::Writer& reply) {
   reply.array(4);
   reply.bulk(node.host);
-  reply.integer(node.client_port(session.uses_tls));
+  reply.integer(node.client_port(session.port));
   reply.bulk(redis_cluster_node_name(node.id));
   reply.map(0);  // the map of additional endpoints, such as a hostname, is empty
 }
@@ -160,14 +159,13 @@ inline std::vector<const ClusterNode*> reachable_nodes_of_shard(const Topology& 
   return nodes;
 }
 
-inline void write_node_for_cluster_shards(const ClusterNode& node, bool is_master, bool is_up,
-                                          std::uint64_t offset, resp::Writer& reply) {
+inline void write_node_for_cluster_shards(const ClusterNode& node, ClientPort::Kind port_kind,
+                                          bool is_master, bool is_up, std::uint64_t offset,
+                                          resp::Writer& reply) {
   reply.map(node.tls_port != 0 ? 8 : 7);
   reply.field("id", redis_cluster_node_name(node.id));
-  reply.field("port", node.port);
-  if (node.tls_port != 0) {
-    reply.field("tls-port", node.tls_port);
-  }
+  reply.field("port", node.client_port({port_kind, false}));
+  if (node.tls_port != 0) reply.field("tls-port", node.client_port({port_kind, true}));
   reply.field("ip", node.host);
   reply.field("endpoint", node.host);
   reply.field("role", is_master ? "master" : "replica");
@@ -180,9 +178,8 @@ inline bool has_client_address(const Topology& topology, NodeId id) {
   return node != nullptr && !node->host.empty();
 }
 
-// Returns the topology as cluster clients see it, and marks the caller as a cluster client.
+// Returns the topology as cluster clients see it. Records when the client has seen it.
 inline Topology prepare_topology_for_client(const LocalCall& call) {
-  call.session.is_cluster_aware = true;
   call.session.topology_sent_at_ms = call.server.now_ms();
   return redis_cluster_view(call.server.topology());
 }
@@ -242,8 +239,9 @@ inline void cluster_shards(const LocalCall& call) {
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
       const bool is_up = node->connected || node->id == topology.self;
-      detail::write_node_for_cluster_shards(*node, node->id == shard.leader, is_up,
-                                            replication_offset(status, node->id, shard.id), reply);
+      detail::write_node_for_cluster_shards(*node, call.session.port.kind, node->id == shard.leader,
+                                            is_up, replication_offset(status, node->id, shard.id),
+                                            reply);
     }
   }
 }

@@ -19,6 +19,7 @@
 
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
+#include "seshat/server/commands/replication.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/subscriptions.hpp"
 #include "seshat/version.hpp"
@@ -245,17 +246,15 @@ inline void hello(const LocalCall& call) {
   }
   call.session.protocol = options.protocol;
   if (options.name) call.session.name = *options.name;
-  const Topology topology = call.server.topology();
-  const bool is_master = call.server.acts_as_master(call.session) ||
-                         topology.first_shard_led_by(topology.self) != nullptr;
+  const bool has_role = call.session.mode != ServerMode::kSentinel;
   resp::Writer reply = call.reply();
-  reply.map(7);
+  reply.map(has_role ? 7 : 6);
   reply.field("server", "redis");
   reply.field("version", kRedisVersion);
   reply.field("proto", options.protocol == resp::Protocol::kResp3 ? 3 : 2);
   reply.field("id", call.session.id);
-  reply.field("mode", call.server.acts_as_standalone(call.session) ? "standalone" : "cluster");
-  reply.field("role", is_master ? "master" : "replica");
+  reply.field("mode", redis_mode_name(call.session.mode));
+  if (has_role) reply.field("role", replication::describe(call).is_master ? "master" : "replica");
   reply.bulk("modules");
   reply.array(0);
 }
@@ -295,7 +294,7 @@ inline void ping(const LocalCall& call) {
 inline void echo(const LocalCall& call) { call.reply().bulk(call.args[1]); }
 
 inline void quit(const LocalCall& call) {
-  call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
+  call.server.subscriptions_for(call.session).remove_all(call.session.id, call.session.subscriber);
   call.server.tracked_keys.disable_tracking(call.session.id, call.session.tracking);
   call.session.close_after_reply = true;
   call.reply().simple_string("OK");
@@ -309,10 +308,11 @@ inline void reset(const LocalCall& call) {
   call.session.has_sent_correct_password = call.session.no_evict = call.session.are_replies_off =
       false;
   call.session.is_monitor = call.session.no_touch = false;
-  call.session.read_only = call.session.is_cluster_aware = call.session.wants_forwarding = false;
+  call.session.read_only = false;
+  call.session.wants_forwarding = call.session.is_standalone();
   call.session.database = 0;
   call.session.transaction.end_transaction();
-  call.server.subscriptions.remove_all(call.session.id, call.session.subscriber);
+  call.server.subscriptions_for(call.session).remove_all(call.session.id, call.session.subscriber);
   call.server.tracked_keys.disable_tracking(call.session.id, call.session.tracking);
   call.reply().simple_string("RESET");
 }

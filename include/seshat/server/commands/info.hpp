@@ -21,6 +21,8 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/server/commands/connection.hpp"
+#include "seshat/server/commands/replication.hpp"
+#include "seshat/server/commands/sentinel.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/version.hpp"
 
@@ -29,6 +31,8 @@ namespace seshat::info_commands {
 inline constexpr std::array<std::string_view, 13> kInfoSections = {
     "server", "clients",      "memory",     "persistence",  "stats",   "raft",    "replication",
     "cpu",    "commandstats", "errorstats", "latencystats", "cluster", "keyspace"};
+inline constexpr std::array<std::string_view, 5> kSentinelInfoSections = {
+    "server", "clients", "stats", "cpu", "sentinel"};
 
 namespace detail {
 
@@ -45,51 +49,28 @@ inline bool is_section_requested(Args requested_sections, std::string_view secti
       });
 }
 
-// Appends the INFO lines that identify the server: its versions, and standalone or cluster mode.
-inline void append_version_and_mode(const LocalCall& call, std::string_view section,
-                                    std::string& out) {
-  const bool is_standalone = call.server.acts_as_standalone(call.session);
+// Appends the lines of a section. Those that depend on the client's port come from here.
+inline void append_section(const LocalCall& call, std::string_view section, std::string& out) {
+  using node_info::append_field;
+  const Session& session = call.session;
+  if (section == "replication") return replication::append_info_section(call, out);
+  if (section == "sentinel") return sentinel_commands::append_info_section(call, out);
+  if (section == "cluster")
+    return append_field(out, "cluster_enabled", session.is_standalone() ? "0" : "1");
   if (section == "server") {
-    node_info::append_field(out, "redis_version", connection_commands::kRedisVersion);
-    node_info::append_field(out, "seshat_version", kVersion);
-    node_info::append_field(out, "redis_mode", is_standalone ? "standalone" : "cluster");
-  } else if (section == "cluster") {
-    node_info::append_field(out, "cluster_enabled", is_standalone ? "0" : "1");
+    append_field(out, "redis_version", connection_commands::kRedisVersion);
+    append_field(out, "seshat_version", kVersion);
+    append_field(out, "redis_mode", redis_mode_name(session.mode));
+    append_field(out, "tcp_port",
+                 session.local_address.substr(session.local_address.rfind(':') + 1));
   }
-}
-
-// Returns whether this node leads no shard, but calls itself a master to the client.
-inline bool is_follower_acting_as_master(const LocalCall& call) {
-  if (!call.server.acts_as_master(call.session)) return false;
-  const Topology topology = call.server.topology();
-  return topology.first_shard_led_by(topology.self) == nullptr;
-}
-
-// Appends the section "replication" of a master whose replicas are the other connected nodes.
-inline void append_replication_as_master(const ServerControl& server, std::string& out) {
-  Topology topology = server.topology();
-  std::erase_if(topology.nodes, [&](const ClusterNode& node) {
-    return node.id == topology.self || !node.connected || node.host.empty();
-  });
-  const ClusterStatus status = server.cluster_status();
-  const GroupId shard = server.routing().shard_of(0, 0);
-  node_info::append_field(out, "role", "master");
-  node_info::append_field(out, "connected_slaves", topology.nodes.size());
-  node_info::append_field(out, "master_repl_offset",
-                          replication_offset(status, topology.self, shard));
-  std::size_t replica_number = 0;
-  for (const ClusterNode& node : topology.nodes) {
-    node_info::append_field(
-        out, "slave" + std::to_string(replica_number++),
-        "ip=" + node.host + ",port=" + std::to_string(node.port) +
-            ",state=online,offset=" + std::to_string(replication_offset(status, node.id, shard)));
-  }
+  call.server.append_info(section, out);
 }
 
 }  // namespace detail
 
 // Appends the lines of INFO server that describe the process and its operating system.
-inline void append_process_info(std::string_view run_id, std::uint16_t port, bool has_io_threads,
+inline void append_process_info(std::string_view run_id, bool has_io_threads,
                                 std::uint64_t uptime_secs, std::string& out) {
   using node_info::append_field;
   process_info::append_os_line(out);
@@ -98,7 +79,6 @@ inline void append_process_info(std::string_view run_id, std::uint16_t port, boo
   append_field(out, "io_threads_active", std::uint64_t{has_io_threads ? 1U : 0U});
   append_field(out, "process_id", static_cast<std::uint64_t>(getpid()));
   append_field(out, "run_id", run_id);
-  append_field(out, "tcp_port", port);
   append_field(out, "server_time_usec", wall_clock_us());
   append_field(out, "uptime_in_seconds", uptime_secs);
   append_field(out, "uptime_in_days", uptime_secs / 86'400);
@@ -158,18 +138,15 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t expi
 inline void info(const LocalCall& call) {
   const Args requested_sections = call.args.subspan(1);
   std::string text;
-  for (const std::string_view section : kInfoSections) {
+  const auto sections = call.session.mode == ServerMode::kSentinel ? Args(kSentinelInfoSections)
+                                                                   : Args(kInfoSections);
+  for (const std::string_view section : sections) {
     if (!detail::is_section_requested(requested_sections, section)) continue;
     if (!text.empty()) text += "\r\n";
     std::string title = section == "cpu" ? "CPU" : std::string(section);
     title[0] = to_upper(title.substr(0, 1))[0];
     text += "# " + title + "\r\n";
-    detail::append_version_and_mode(call, section, text);
-    if (section == "replication" && detail::is_follower_acting_as_master(call)) {
-      detail::append_replication_as_master(call.server, text);
-    } else {
-      call.server.append_info(section, text);
-    }
+    detail::append_section(call, section, text);
   }
   call.reply().verbatim("txt", text);
 }

@@ -32,8 +32,7 @@ inline void config_get(const LocalCall& call) {
   std::vector<std::pair<std::string, std::string>> matching_settings;
   GlobMatcher glob_matcher(GlobMatcher::kMaxStepsOnEventLoop);
   for (auto& setting : call.server.settings()) {
-    const bool is_standalone = call.server.acts_as_standalone(call.session);
-    if (is_standalone && setting.first == "cluster-enabled") setting.second = "no";
+    if (call.session.is_standalone() && setting.first == "cluster-enabled") setting.second = "no";
     for (const std::string_view pattern : call.args.subspan(2)) {
       if (!glob_matcher.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
       matching_settings.push_back(std::move(setting));
@@ -266,7 +265,7 @@ struct WaitArguments {
 // Returns the error for a follower that redirects the client's writes, or "" if WAIT is allowed.
 inline std::string_view wait_on_replica_error(const LocalCall& call) {
   const RoutingTable& routing = call.server.routing();
-  if (call.server.acts_as_one_server(call.session) || !routing.is_unsharded_cluster() ||
+  if (call.session.wants_forwarding || !routing.is_unsharded_cluster() ||
       call.server.caught_up_replica_count(routing.shard_of(0, 0)))
     return {};
   if (call.command.name == "waitaof") return "ERR WAITAOF cannot be used with replica instances.";

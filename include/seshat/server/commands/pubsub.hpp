@@ -88,11 +88,11 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
     const std::string_view problem = check_channel_or_pattern(kind, name);
     if (!problem.empty()) return call.reply().error(problem);
   }
-  if (kind == SubscriptionKind::kShardChannel && !call.server.acts_as_standalone(call.session) &&
+  if (kind == SubscriptionKind::kShardChannel && !call.session.is_standalone() &&
       !are_in_same_slot(names)) {
     return call.reply().error("CROSSSLOT Keys in request don't hash to the same slot");
   }
-  Subscriptions& subscriptions = call.server.subscriptions;
+  Subscriptions& subscriptions = call.server.subscriptions_for(call.session);
   for (const std::string_view name : names) {
     subscriptions.add(call.session.id, call.session.subscriber, kind, name);
     write_subscription_reply(call, kind, name);
@@ -100,7 +100,7 @@ inline void subscribe(const LocalCall& call, SubscriptionKind kind) {
 }
 
 inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
-  Subscriptions& subscriptions = call.server.subscriptions;
+  Subscriptions& subscriptions = call.server.subscriptions_for(call.session);
   Subscriber& subscriber = call.session.subscriber;
   const auto unsubscribe_from = [&](std::string_view name) {
     subscriptions.remove(call.session.id, subscriber, kind, name);
@@ -116,13 +116,12 @@ inline void unsubscribe(const LocalCall& call, SubscriptionKind kind) {
 inline void publish(const LocalCall& call, bool is_shard_channel) {
   if (call.args[1].size() > kMaxChannelNameBytes) return call.reply().error(kChannelTooLargeError);
   const std::size_t receiver_count =
-      call.server.publish({call.args[1],
-                           call.args[2],
-                           is_shard_channel,
-                           {},
-                           call.session.database,
-                           call.server.acts_as_one_server(call.session),
-                           std::exchange(call.session.last_message_shard, {})});
+      call.server.publish({.channel = call.args[1],
+                           .text = call.args[2],
+                           .is_sharded = is_shard_channel,
+                           .database = call.session.database,
+                           .counts_all_nodes = call.session.wants_forwarding,
+                           .preceding_shard = std::exchange(call.session.last_message_shard, {})});
   call.reply().integer(receiver_count);
 }
 
@@ -270,7 +269,7 @@ inline void pubsub(const LocalCall& call) {
     return call.reply_subcommand_arity_error();
   auto counts = count_local_subscribers(call.server.subscriptions, call.args);
   const SubscriberCountExchange* copy = call.server.copied_subscriber_counts();
-  if (counts && copy != nullptr && call.server.acts_as_one_server(call.session) &&
+  if (counts && copy != nullptr && call.session.wants_forwarding &&
       !try_add_copied_counts(*copy, call.args, *counts))
     counts.reset();
   reply_subscriber_counts(call.args, std::move(counts), {}, call.reply());

@@ -1,18 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/commands/sentinel.hpp - ROLE and SENTINEL: how clients of Redis Sentinel find the
-// leader.
+// seshat/server/commands/sentinel.hpp - SENTINEL: how clients of Redis Sentinel find the leader.
 //
 //   client ── SENTINEL GET-MASTER-ADDR-BY-NAME mymaster ──> any node ──> the leader's address
 //   client ── ROLE ──> the leader ──> "master"
 //
-// A Sentinel client first asks a Sentinel for the master's address. In Seshat, every node acts as a
-// Sentinel on its normal client port. It reports the Raft leader as the master, whatever master
-// name the client asks for. SENTINEL MASTERS takes no name, so it lists the names in
-// client.master_names.
+// A Sentinel client first asks a Sentinel for the master's address. In Seshat, every node is a
+// Sentinel. Its Sentinel port (config/client_port.hpp) says so, and serves no keys. Its other ports
+// answer SENTINEL, too. A node reports the main port of the Raft leader as the master, whatever
+// name the client asks for. SENTINEL MASTERS takes no name, so it lists client.master_names.
 //
-// With several shards, the name "db3" stands for the leader of database 3. A node that leads any
-// shard reports itself as a master, and forwards requests for other shards to their leaders.
-// A follower that forwards a client's requests does the same; see ServerControl::acts_as_master().
+// With several shards, the name "db3" stands for the leader of database 3.
 //
 // During an election, Connection delays these commands, so that the reply names the new leader. If
 // no majority of the nodes is up, there is no master. The reply is then null, or marks the master
@@ -35,6 +32,7 @@
 #include <vector>
 
 #include "seshat/cluster/topology.hpp"
+#include "seshat/node/metrics.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/subscriptions.hpp"
 
@@ -45,29 +43,21 @@ namespace detail {
 using ReplyFields = std::vector<std::pair<std::string_view, std::string>>;
 
 // Returns the shard for a master name such as "mymaster" or "db3".
-inline const ClusterShard& shard_for_master_name(const LocalCall& call, const Topology& topology,
-                                                 std::string_view master_name) {
-  static const ClusterShard kUnknownShard;
-  const GroupId id =
-      SwitchMasterAnnouncer::shard_for_master_name(call.server.routing(), master_name);
-  const auto found = std::ranges::find(topology.shards, id, &ClusterShard::id);
-  return found == topology.shards.end() ? kUnknownShard : *found;
+inline ClusterShard shard_for_master_name(const LocalCall& call, const Topology& topology,
+                                          std::string_view master_name) {
+  return topology.shard(call.server.switch_master_announcer.shard_for_master_name(
+      call.server.routing(), master_name));
 }
 
-// Returns the shard's leader. During an election, returns the previous leader. Returns nullptr if
-// the leader or its address is unknown.
-inline const ClusterNode* last_known_leader(const Topology& topology, const ClusterShard& shard) {
-  const ClusterNode* node = topology.find_node(shard.leader);
-  return node == nullptr || node->host.empty() ? nullptr : node;
+// Returns the port at which the client finds the keys of `node`, or 0 if `node` is null.
+inline std::string main_port(const LocalCall& call, const ClusterNode* node) {
+  return std::to_string(
+      node == nullptr ? 0 : node->client_port({.uses_tls = call.session.port.uses_tls}));
 }
 
 // Returns the shard's current leader, or null if there is none.
 inline const ClusterNode* current_leader(const Topology& topology, const ClusterShard& shard) {
-  return shard.has_leader ? last_known_leader(topology, shard) : nullptr;
-}
-
-inline bool is_node_reachable(const Topology& topology, const ClusterNode& node) {
-  return node.connected || node.id == topology.self;
+  return shard.has_leader ? topology.find_node_with_address(shard.leader) : nullptr;
 }
 
 // Returns all members whose client address is known, except the node `excluded_id`.
@@ -88,13 +78,11 @@ inline void write_field_map(const ReplyFields& fields, resp::Writer& reply) {
 }
 
 // Returns the reply fields that masters, replicas and Sentinels have in common.
-inline ReplyFields common_instance_fields(const LocalCall& call, const ClusterNode* node,
+inline ReplyFields common_instance_fields(const ClusterNode* node, std::string port,
                                           std::string name, std::string flags) {
-  const std::string port =
-      std::to_string(node == nullptr ? 0 : node->client_port(call.session.uses_tls));
   return {{"name", std::move(name)},
           {"ip", node == nullptr ? "" : node->host},
-          {"port", port},
+          {"port", std::move(port)},
           {"runid", node == nullptr ? "" : redis_cluster_node_name(node->id)},
           {"flags", std::move(flags)},
           {"link-pending-commands", "0"},
@@ -112,14 +100,15 @@ inline void append_fields(ReplyFields& fields, ReplyFields extra_fields) {
 // Writes the fields that SENTINEL MASTER reports for `master_name`.
 inline void write_master_info(const LocalCall& call, const Topology& topology,
                               std::string_view master_name, resp::Writer& reply) {
-  const ClusterShard& shard = shard_for_master_name(call, topology, master_name);
-  const ClusterNode* leader = last_known_leader(topology, shard);
+  const ClusterShard shard = shard_for_master_name(call, topology, master_name);
+  const ClusterNode* leader = topology.find_node_with_address(shard.leader);
   const std::size_t follower_count =
       addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id).size();
   const std::size_t other_sentinel_count = addressable_nodes_except(topology, topology.self).size();
   const bool has_leader = current_leader(topology, shard) != nullptr;
-  ReplyFields fields = common_instance_fields(call, leader, std::string(master_name),
-                                              has_leader ? "master" : "master,s_down,o_down");
+  ReplyFields fields =
+      common_instance_fields(leader, main_port(call, leader), std::string(master_name),
+                             has_leader ? "master" : "master,s_down,o_down");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
@@ -134,38 +123,42 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
 
 }  // namespace detail
 
-// ---- ROLE ---------------------------------------------------------------------------------------
+// ---- The Sentinel port --------------------------------------------------------------------------
 
-inline void role(const LocalCall& call) {
+// Returns whether the Sentinel port has this top-level command.
+[[nodiscard]] inline bool is_served_by_sentinel(const Command& command) {
+  constexpr auto kNames = std::to_array<std::string_view>(
+      {"auth", "client", "command", "hello", "info", "ping", "psubscribe", "punsubscribe", "quit",
+       "role", "sentinel", "subscribe", "unsubscribe"});
+  return std::ranges::count(kNames, command.name) != 0;
+}
+
+[[nodiscard]] inline std::string unknown_command_error(const Command& command) {
+  return "ERR unknown command '" + std::string(command.name) +
+         "', because this port is a Sentinel; SENTINEL GET-MASTER-ADDR-BY-NAME names the port for "
+         "keys";
+}
+
+// Appends the section "sentinel" of INFO.
+inline void append_info_section(const LocalCall& call, std::string& out) {
   const Topology topology = call.server.topology();
-  const ClusterStatus status = call.server.cluster_status();
-  const ClusterShard* const led_shard = topology.first_shard_led_by(topology.self);
-  const ClusterShard& shard =
-      led_shard != nullptr ? *led_shard : detail::shard_for_master_name(call, topology, {});
-  const ClusterNode* leader = detail::current_leader(topology, shard);
-  const auto own_replication_offset =
-      static_cast<std::int64_t>(replication_offset(status, topology.self, shard.id));
-  resp::Writer reply = call.reply();
-  const bool is_leader = leader != nullptr && leader->id == topology.self;
-  if (!is_leader && !call.server.acts_as_master(call.session)) {
-    reply.array(5);
-    reply.bulk("slave");
-    reply.bulk(leader == nullptr ? "" : leader->host);
-    reply.integer(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
-    reply.bulk(leader == nullptr ? "connect" : "connected");
-    return reply.integer(own_replication_offset);
-  }
-  auto followers = detail::addressable_nodes_except(topology, topology.self);
-  std::erase_if(followers, [](const ClusterNode* node) { return !node->connected; });
-  reply.array(3);
-  reply.bulk("master");
-  reply.integer(own_replication_offset);
-  reply.array(followers.size());
-  for (const ClusterNode* follower : followers) {
-    reply.array(3);
-    reply.bulk(follower->host);
-    reply.bulk(std::to_string(follower->client_port(call.session.uses_tls)));
-    reply.bulk(std::to_string(replication_offset(status, follower->id, shard.id)));
+  const std::vector<std::string> names = call.server.master_names(call.session);
+  node_info::append_field(out, "sentinel_masters", names.size());
+  out +=
+      "sentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n"
+      "sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n";
+  for (std::size_t i = 0; i < names.size(); ++i) {
+    const ClusterShard shard = detail::shard_for_master_name(call, topology, names[i]);
+    const ClusterNode* leader = topology.find_node_with_address(shard.leader);
+    node_info::append_field(
+        out, "master" + std::to_string(i),
+        "name=" + names[i] +
+            ",status=" + (detail::current_leader(topology, shard) != nullptr ? "ok" : "odown") +
+            ",address=" + (leader == nullptr ? "" : leader->host) + ":" +
+            detail::main_port(call, leader) + ",slaves=" +
+            std::to_string(detail::addressable_nodes_except(topology, shard.leader).size()) +
+            ",sentinels=" +
+            std::to_string(detail::addressable_nodes_except(topology, topology.self).size() + 1));
   }
 }
 
@@ -180,7 +173,7 @@ inline void get_master_address(const LocalCall& call) {
   if (leader == nullptr) return reply.null_array();
   reply.array(2);
   reply.bulk(leader->host);
-  reply.bulk(std::to_string(leader->client_port(call.session.uses_tls)));
+  reply.bulk(detail::main_port(call, leader));
 }
 
 // Handles SENTINEL MASTER name.
@@ -189,16 +182,11 @@ inline void describe_master(const LocalCall& call) {
   detail::write_master_info(call, call.server.topology(), call.args[2], reply);
 }
 
-// Handles SENTINEL MASTERS.
+// Handles SENTINEL MASTERS. It is in the same ACL category as INFO: StackExchange.Redis takes a
+// server that answers it for a Sentinel, unless INFO says otherwise.
 inline void list_masters(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const std::vector<std::string_view> configured_master_names =
-      split(call.server.sentinel_master_names, ", ");
-  std::vector<std::string> names(configured_master_names.begin(), configured_master_names.end());
-  for (std::uint32_t i = 1; i < call.session.database_count; ++i) {
-    if (call.server.routing().key_scope_in_database(i) == KeyScope::Kind::kDatabase)
-      names.push_back("db" + std::to_string(i));
-  }
+  const std::vector<std::string> names = call.server.master_names(call.session);
   resp::Writer reply = call.reply();
   reply.array(names.size());
   for (const std::string_view master_name : names)
@@ -209,19 +197,17 @@ inline void list_masters(const LocalCall& call) {
 inline void list_replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
-  const ClusterShard& shard = detail::shard_for_master_name(call, topology, call.args[2]);
-  const ClusterNode* leader = detail::last_known_leader(topology, shard);
+  const ClusterShard shard = detail::shard_for_master_name(call, topology, call.args[2]);
+  const ClusterNode* leader = topology.find_node_with_address(shard.leader);
   const auto nodes =
       detail::addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
-  const std::string master_port =
-      std::to_string(leader == nullptr ? 0 : leader->client_port(call.session.uses_tls));
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
-    const bool is_up = detail::is_node_reachable(topology, *node);
-    const std::string port = std::to_string(node->client_port(call.session.uses_tls));
+    const bool is_up = topology.is_up(*node);
+    const std::string port = detail::main_port(call, node);
     detail::ReplyFields fields = detail::common_instance_fields(
-        call, node, node->host + ":" + port, is_up ? "slave" : "s_down,slave,disconnected");
+        node, port, node->host + ":" + port, is_up ? "slave" : "s_down,slave,disconnected");
     detail::append_fields(
         fields,
         {{"info-refresh", "0"},
@@ -230,7 +216,7 @@ inline void list_replicas(const LocalCall& call) {
          {"master-link-down-time", "0"},
          {"master-link-status", is_up && leader != nullptr ? "ok" : "err"},
          {"master-host", leader == nullptr ? "?" : leader->host},
-         {"master-port", master_port},
+         {"master-port", detail::main_port(call, leader)},
          {"slave-priority", "100"},
          {"slave-repl-offset", std::to_string(replication_offset(status, node->id, shard.id))},
          {"replica-announced", "1"}});
@@ -247,7 +233,8 @@ inline void list_sentinels(const LocalCall& call) {
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
     detail::ReplyFields fields = detail::common_instance_fields(
-        call, node, redis_cluster_node_name(node->id),
+        node, std::to_string(node->client_port(call.session.port)),
+        redis_cluster_node_name(node->id),
         node->connected ? "sentinel" : "s_down,sentinel,disconnected");
     detail::append_fields(
         fields, {{"last-hello-message", "0"}, {"voted-leader", "?"}, {"voted-leader-epoch", "0"}});
@@ -258,10 +245,8 @@ inline void list_sentinels(const LocalCall& call) {
 // Handles SENTINEL CKQUORUM: replies OK if a majority of the nodes is up.
 inline void check_quorum(const LocalCall& call) {
   const Topology topology = call.server.topology();
-  const auto reachable_count =
-      static_cast<std::size_t>(std::ranges::count_if(topology.nodes, [&](const ClusterNode& node) {
-        return detail::is_node_reachable(topology, node);
-      }));
+  const auto reachable_count = static_cast<std::size_t>(std::ranges::count_if(
+      topology.nodes, [&](const ClusterNode& node) { return topology.is_up(node); }));
   const std::string usable_sentinels_text = std::to_string(reachable_count) + " usable Sentinels. ";
   if (reachable_count > topology.nodes.size() / 2) {
     return call.reply().simple_string("OK " + usable_sentinels_text +
@@ -294,7 +279,7 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
      .complexity = "O(N) where N is the number of nodes", .summary = "Describes the leader",
      .syntax = "master-name"},
     {.name = "sentinel|masters", .local = &list_masters, .arity = 2,
-     .flags = kNoScriptLoadingStaleFlags, .group = "sentinel", .since = "2.8.4",
+     .flags = kNoScriptLoadingStaleFlags | kDangerous, .group = "sentinel", .since = "2.8.4",
      .complexity = "O(N) where N is the number of nodes",
      .summary = "Describes the leader, once for each of client.master_names"},
     {.name = "sentinel|myid", .local = &my_id, .arity = 2, .flags = kNoScriptLoadingStaleFlags,
@@ -315,10 +300,6 @@ inline constexpr auto kSentinelSubcommands = std::to_array<Command>({
      .syntax = "master-name"},
 });
 inline constexpr auto kCommands = std::to_array<Command>({
-    {.name = "role", .local = &role, .arity = 1,
-     .flags = kNoScriptLoadingStaleFlags | kFast | kDangerous, .group = "server", .since = "2.8.12",
-     .complexity = "O(1)",
-     .summary = "Tells whether this node leads, and which nodes follow or lead it"},
     {.name = "sentinel", .arity = -2, .group = "sentinel", .since = "2.8.4",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands with which clients find the leader",

@@ -67,8 +67,11 @@ class MessageBroker final : private LocalSubscribers {
           server_.switch_master_announcer.record_new_leader(server_.routing(), shard, *leader_node);
       for (const bool uses_tls : {false, true}) {
         for (const std::string& text :
-             uses_tls ? announcements.tls_messages : announcements.plain_messages)
-          (void)message_backlog_.deliver_or_enqueue({kSwitchMasterChannel, text, false, uses_tls});
+             uses_tls ? announcements.tls_messages : announcements.plain_messages) {
+          const PublishedMessage message{kSwitchMasterChannel, text, false, uses_tls};
+          (void)message_backlog_.deliver_or_enqueue(message);
+          (void)sentinel_backlog_.deliver_or_enqueue(message);
+        }
       }
     }
   }
@@ -79,6 +82,7 @@ class MessageBroker final : private LocalSubscribers {
   [[nodiscard]] bool resume_delivery() {
     const bool had_backlog = has_backlog();
     message_backlog_.resume_delivery();
+    sentinel_backlog_.resume_delivery();
     return had_backlog && !has_backlog();
   }
   [[nodiscard]] std::uint64_t take_dropped_message_count() {
@@ -87,8 +91,10 @@ class MessageBroker final : private LocalSubscribers {
 
  private:
   // ---- LocalSubscribers
-  void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
-    (void)message_backlog_.deliver_or_enqueue({channel, text, is_sharded});
+  void deliver(bool is_sharded, std::string_view channel, std::string_view text,
+               bool skips_cluster_clients) override {
+    (void)message_backlog_.deliver_or_enqueue(
+        {channel, text, is_sharded, {}, skips_cluster_clients});
   }
   [[nodiscard]] bool has_subscribers() const override { return !server_.subscriptions.empty(); }
   // Returns this node's answer to an encoded PUBSUB request, or to a query of KeyEventSetting.
@@ -102,10 +108,11 @@ class MessageBroker final : private LocalSubscribers {
   Clients& clients_;
   ServerControl& server_;
   const KeyEventSetting& key_event_setting_;
-  MessageBacklog message_backlog_{
-      server_.subscriptions, [this](const auto& message, const auto* pattern, const auto& ids) {
-        return clients_.send_to_subscribers(message, pattern, ids);
-      }};
+  const MessageBacklog::SendCallback send_to_clients_ = [this](const auto&... message_and_clients) {
+    return clients_.send_to_subscribers(message_and_clients...);
+  };
+  MessageBacklog message_backlog_{server_.subscriptions, send_to_clients_};
+  MessageBacklog sentinel_backlog_{server_.sentinel_subscriptions, send_to_clients_};
 };
 
 }  // namespace seshat

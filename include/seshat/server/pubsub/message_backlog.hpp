@@ -88,7 +88,8 @@ class MessageBacklog {
     while (!queued_messages_.empty() && match_steps_this_iteration_ < kMatchStepsPerIteration) {
       QueuedMessage& oldest_message = queued_messages_.front();
       const PublishedMessage message{oldest_message.channel, oldest_message.text,
-                                     oldest_message.is_sharded, oldest_message.tls_filter};
+                                     oldest_message.is_sharded, oldest_message.tls_filter,
+                                     oldest_message.skips_cluster_clients};
       match_steps_this_iteration_ += Subscriptions::kMatchStepsPerDelivery;
       (void)send_to_subscribers(message, oldest_message.match_cursor);
       if (!oldest_message.match_cursor.is_finished) return;
@@ -107,6 +108,7 @@ class MessageBacklog {
     std::string text;
     bool is_sharded;
     std::optional<bool> tls_filter;
+    bool skips_cluster_clients;
     Subscriptions::MatchCursor match_cursor;
   };
 
@@ -137,7 +139,8 @@ class MessageBacklog {
     }
     queued_bytes_ += queued_size_bytes(message);
     queued_messages_.push_back({std::string(message.channel), std::string(message.text),
-                                message.is_sharded, message.tls_filter, std::move(cursor)});
+                                message.is_sharded, message.tls_filter,
+                                message.skips_cluster_clients, std::move(cursor)});
   }
 
   const Subscriptions& subscriptions_;

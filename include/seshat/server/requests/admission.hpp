@@ -219,7 +219,7 @@ class AdmissionControl {
   // users. If the cluster has no leader, returns the error about the missing leader instead.
   [[nodiscard]] std::string acl_not_loaded_error() const {
     std::string no_quorum_error =
-        store_.format_refusal_error(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.uses_tls);
+        store_.format_refusal_error(kFirstDataGroup, 0, Refusal::kNoQuorum, session_.port);
     return no_quorum_error.starts_with("MOVED ")
                ? std::string(connection_commands::kUsersNotLoadedError)
                : no_quorum_error;

@@ -157,8 +157,7 @@ class RequestExecutor {
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
         }
-        if (command.has_flag(kRepliesWithPush) &&
-            requests_.host.control().acts_as_one_server(session))
+        if (command.has_flag(kRepliesWithPush) && session.wants_forwarding)
           return run_subscription_change(requests_, command, args);
         break;
       case CommandKind::kContainer:
@@ -172,6 +171,8 @@ class RequestExecutor {
     TransactionQueue& transaction = requests_.session.transaction;
     if (reply.starts_with('-')) {  // `reply` is an error rather than HELP text
       transaction.mark_for_abort();
+      if (reply.substr(1).starts_with(kClusterDisabledError))
+        requests_.host.control().log_refused_cluster_command(requests_.session);
       ServerStats& stats = requests_.host.control().stats;
       stats.record_error(reply.substr(1));
       const Command* refused_command = lookup_command(args);

@@ -242,7 +242,7 @@ class RouteBuilder {
                                                       const Session& session,
                                                       std::string_view channel) {
   return store.routing_table().is_database_sharded(session.database) && !session.wants_forwarding &&
-         store.would_redirect_write(store.routing_table().shard_of(0, slot_of(channel)), true);
+         store.would_redirect_write(store.routing_table().shard_of(0, slot_of(channel)));
 }
 
 }  // namespace seshat

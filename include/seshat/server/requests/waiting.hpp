@@ -132,9 +132,8 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
   [[nodiscard]] bool must_redirect() const override {
     const bool can_read_locally = this->is_read() && requests.session.read_only &&
                                   requests.host.store().replica_generation(route.group) != 0;
-    return !can_read_locally && !route.must_forward &&
-           requests.host.store().would_redirect_write(route.group,
-                                                      requests.session.is_cluster_aware);
+    return !can_read_locally && !requests.should_forward(route) &&
+           requests.host.store().would_redirect_write(route.group);
   }
 
   [[nodiscard]] BlockedClients& blocked_clients() const { return *requests.host.blocked_clients(); }

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/config/old_settings.hpp - values of release 1.2 that client.mode has replaced.
+//
+// A file with these values stays valid, so that both releases can use it during an upgrade. Each
+// value causes a warning that says what to set.
+//
+// Threads: any; these are constants and pure functions.
+#ifndef SESHAT_CONFIG_OLD_SETTINGS_HPP
+#define SESHAT_CONFIG_OLD_SETTINGS_HPP
+
+#include <algorithm>
+#include <array>
+#include <string_view>
+
+#include "seshat/config/keys.hpp"
+
+namespace seshat::config {
+
+inline constexpr Choices<3> kOldFollowerPolicies = {"redirect", "forward", "auto"};
+inline constexpr Choices<2> kOldRoles = {"auto", "raft"};
+
+// These settings have no field in Config.
+inline constexpr auto kOldSettings = std::to_array<SettingDefinition>({
+    {.path = "client.on_follower", .type = SettingType::kChoice, .choices = kOldFollowerPolicies},
+    {.path = "client.role", .type = SettingType::kChoice, .choices = kOldRoles},
+});
+
+// Returns the current or old setting with this path, or null if there is none.
+[[nodiscard]] inline const SettingDefinition* find_current_or_old_setting(std::string_view path) {
+  const auto old = std::ranges::find(kOldSettings, path, &SettingDefinition::path);
+  return old != kOldSettings.end() ? &*old : find_setting(path);
+}
+
+// Returns whether only release 1.2 knows this setting or this value.
+[[nodiscard]] inline bool is_old_value(const SettingDefinition& setting, const Value& value) {
+  if (setting.set == nullptr) return !validation_error(setting, value);
+  return setting.path == "client.mode" && value == Value("auto");
+}
+
+// Returns the mode that comes closest to the old values, which are "" if they were not given.
+// `mode` is the mode without them.
+[[nodiscard]] inline ServerMode mode_of_old_values(ServerMode mode, std::string_view on_follower,
+                                                   std::string_view role) {
+  const bool forwards =
+      on_follower.empty() ? mode != ServerMode::kCluster : on_follower != "redirect";
+  if (!forwards) return ServerMode::kCluster;
+  return role == "raft" ? ServerMode::kReplicated : ServerMode::kStandalone;
+}
+
+}  // namespace seshat::config
+
+#endif  // SESHAT_CONFIG_OLD_SETTINGS_HPP
