@@ -212,6 +212,20 @@ class Placement {
       return dependencies_.can_reach(peer_report.first) && contains_node(peer_report.second, node);
     });
   }
+  // Returns whether this node has not reached `node` for kFailedAfterMs, and a majority of the
+  // voters does not reach it either. Redis Cluster calls such a node "fail".
+  [[nodiscard]] bool has_failed(NodeId node) const {
+    if (unreachable_for_ms(node) < kFailedAfterMs) return false;
+    const std::vector<NodeId> voters = cluster_voters();
+    const auto agrees = [&](NodeId voter) {
+      const auto report = reachable_nodes_by_peer_.find(voter);
+      return voter == self_id() ||
+             (dependencies_.can_reach(voter) && report != reachable_nodes_by_peer_.end() &&
+              !contains_node(report->second, node));
+    };
+    return std::cmp_greater_equal(std::ranges::count_if(voters, agrees),
+                                  raft::majority_of(voters.size()));
+  }
   // Returns whether `node` has enough disk space. Returns true unless `node` has reported
   // otherwise.
   [[nodiscard]] bool has_disk_space(NodeId node) const { return !low_disk_nodes_.contains(node); }
@@ -261,6 +275,8 @@ class Placement {
   // The value used instead of kPartitionDetectionMs in a cluster with one shard. This delay is
   // longer because all keys of such a cluster stay available during a partial partition.
   static constexpr std::uint64_t kOneShardPartitionDetectionMs = 15'000;
+  // Longer than an election or a reconnect, so that clients keep a node that is only late.
+  static constexpr std::uint64_t kFailedAfterMs = 3'000;
   // A leaving node may be down for this long, and still keeps the replicas that fit nowhere else.
   static constexpr std::uint64_t kLeavingNodeLostAfterMs = 20'000;
   // A shard without keys is abandoned after it has had no leader for this long.
@@ -822,11 +838,9 @@ inline void Placement::detect_partial_partition() {
 }
 
 inline std::vector<GroupId> Placement::refresh_shard_states() {
-  if (!shard_states_.empty()) {
-    for (const auto& [node, addr] : dependencies_.membership.member_addrs()) {
-      if (dependencies_.can_reach(node) || !reachable_at_ms_by_node_.contains(node))
-        reachable_at_ms_by_node_[node] = dependencies_.clock.now_ms();
-    }
+  for (const auto& [node, addr] : dependencies_.membership.member_addrs()) {
+    if (dependencies_.can_reach(node) || !reachable_at_ms_by_node_.contains(node))
+      reachable_at_ms_by_node_[node] = dependencies_.clock.now_ms();
   }
   detect_partial_partition();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();

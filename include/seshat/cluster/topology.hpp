@@ -33,6 +33,7 @@ struct ClusterNode {
   std::string http_addr = {};             // address of the HTTP endpoint; empty: unknown
   std::uint16_t cluster_port_offset = 0;  // see config/client_port.hpp
   std::uint16_t sentinel_port_offset = 0;
+  bool has_failed = false;  // a majority agrees that it is down; see Placement::has_failed()
 
   // Returns the port to report to a client of `wanted`. A node that lacks such a port is reported
   // with its main one, which forwards commands or redirects, and which answers SENTINEL.

@@ -303,7 +303,8 @@ inline Topology topology_of(const ClusterMember& local_member) {
   for (const auto& [member, addr] : local_member.membership().member_addrs()) {
     ClusterNode node = local_member.membership().addresses_for_clients(member);
     if (const auto peer_address = split_host_port(addr)) node.peer_port = peer_address->port;
-    node.connected = local_member.is_connected(member);
+    node.has_failed = local_member.placement().has_failed(member);
+    node.connected = local_member.is_connected(member) && !node.has_failed;
     topology.nodes.push_back(std::move(node));
   }
   local_member.placement().add_shard_state_to(topology);

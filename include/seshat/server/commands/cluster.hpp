@@ -123,7 +123,8 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
                      std::to_string(node.peer_port) + " ";
   line += is_self ? "myself," : "";
   line += is_master ? "master" : "slave";
-  line += is_up ? " " : ",fail? ";
+  if (!is_up) line += node.has_failed ? ",fail" : ",fail?";
+  line += " ";
   line += is_master || shard == nullptr || shard->leader == NodeId{}
               ? "-"
               : redis_cluster_node_name(shard->leader);
