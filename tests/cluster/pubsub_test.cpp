@@ -162,7 +162,7 @@ TEST_CASE("a message of a script is sent once by each node, after what the scrip
   const std::string body = "redis.call('incr', KEYS[1]) return redis.call('publish', 'a', ARGV[1])";
   for (const int node : cluster.nodes()) {
     const std::string text = "from " + std::to_string(node);
-    CHECK(cluster.client(node).ask("EVAL", body, "1", "n", text) == ":0");
+    CHECK(cluster.client(node).ask("EVAL", body, "1", "n", text) == ":3");
     for (Client& subscriber : subscribers) CHECK(subscriber.receive() == message("a", text));
   }
 }

@@ -94,6 +94,9 @@ class PubSubRelay {
   PubSubRelay& operator=(const PubSubRelay&) = delete;
 
   [[nodiscard]] SubscriberCountExchange& subscriber_counts() { return subscriber_counts_; }
+  [[nodiscard]] const SubscriberCountExchange& subscriber_counts() const {
+    return subscriber_counts_;
+  }
   // Sets the local subscribers, which must outlive this object. Initially there are none.
   void set_subscribers(LocalSubscribers* subscribers) { subscribers_ = subscribers; }
   // Delivers a Pub/Sub message from the log entry `entry_index` to this node's subscribers.

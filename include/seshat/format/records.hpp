@@ -332,6 +332,8 @@ struct Operation {
   std::uint64_t random_seed = 0;
   // The shard refuses the write if it publishes, because the message could overtake an earlier one.
   bool must_not_publish = false;
+  // What PUBLISH in its scripts counts (format/subscriber_list.hpp).
+  std::string_view subscribers = {};
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

@@ -37,6 +37,7 @@ struct CommandToApply {
   KeyScope scope = {};                 // the keys that the script may use
   DiskSpaceState disk_state = {};      // decides whether the script may add data
   std::uint32_t database_count = kStandardDatabaseCount;  // for MOVE, SWAPDB and COPY
+  std::string_view subscribers = {};                      // see Operation::subscribers
 };
 
 namespace kv {

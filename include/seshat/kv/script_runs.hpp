@@ -38,6 +38,7 @@
 
 #include "seshat/base/hash.hpp"
 #include "seshat/base/random.hpp"
+#include "seshat/format/subscriber_list.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
@@ -429,15 +430,22 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
   [[nodiscard]] bool is_within_memory_limit() const {
     return script_invocation_.keyspace.written_bytes() <= per_command_budget_.max_memory_bytes;
   }
-  // Publishes a message and always reports 0 receivers. The nodes have different subscribers, but a
-  // script must get the same result on all of them.
+  // Publishes a message. The nodes have different subscribers, so the reply counts those that the
+  // entry lists.
   void publish(Args args, resp::Writer& reply) {
     const std::string_view error_text =
         validate_script_publish(args, is_read_only_, user_permissions_);
     if (!error_text.empty()) return reply.error(error_text);
-    script_invocation_.keyspace.publish(equals_ignoring_case(args[0], "spublish"), args[1],
-                                        args[2]);
-    reply.integer(0);
+    const bool is_sharded = equals_ignoring_case(args[0], "spublish");
+    Keyspace& keyspace = script_invocation_.keyspace;
+    keyspace.publish(is_sharded, args[1], args[2]);
+    const std::string_view subscribers = script_invocation_.subscribers;
+    if (subscribers.empty()) return reply.integer(0);
+    GlobMatcher glob(keyspace.rows().remaining_work_units());
+    reply.integer(subscriber_list::count_receivers(
+        subscribers, is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel,
+        args[1], script_invocation_.args.subspan(kFirstKeyPosition), glob));
+    (void)keyspace.rows().try_charge_work(subscribers.size() + glob.steps_used());
   }
 
   const CommandToApply& script_invocation_;

@@ -611,16 +611,16 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
   const std::uint64_t max_value_size_bytes = context.operation.max_value_size_bytes;
   const bool is_known_command =
       !args.empty() &&
-      kv::apply_command({context.keyspace, args, max_value_size_bytes, reply, budget,
-                         context.is_reply_awaited || budget != nullptr,
-                         context.operation.max_key_size_bytes, resp::Protocol::kResp3,
-                         context.operation.permissions, context.operation.is_blocking_retry,
-                         context.operation.max_memory_bytes,
-                         key_scope_of_command(context.operation.scope,
-                                              context.keyspace.selected_database(), args),
-                         context.operation.disk_state,
-                         std::min(kMaxDatabases, kStandardDatabaseCount +
-                                                     context.operation.extra_database_count)});
+      kv::apply_command(
+          {context.keyspace, args, max_value_size_bytes, reply, budget,
+           context.is_reply_awaited || budget != nullptr, context.operation.max_key_size_bytes,
+           resp::Protocol::kResp3, context.operation.permissions,
+           context.operation.is_blocking_retry, context.operation.max_memory_bytes,
+           key_scope_of_command(context.operation.scope, context.keyspace.selected_database(),
+                                args),
+           context.operation.disk_state,
+           std::min(kMaxDatabases, kStandardDatabaseCount + context.operation.extra_database_count),
+           context.operation.subscribers});
   if (is_known_command) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

@@ -195,6 +195,12 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   WriteTicket propose(GroupId group, Operation operation, Waiter& waiter) override {
     operation.origin = {};  // a retry still has that of its last attempt
     name_preceding_message(operation);
+    std::string subscribers;
+    if (has_scripts(operation.type) && cluster_version() >= ClusterVersion::k2_0) {
+      subscribers =
+          environment_.pubsub_relay.subscriber_counts().list_for_script(operation.arguments);
+      operation.subscribers = subscribers;
+    }
     if (!environment_.write_limits.try_fit_to_cluster_limits(operation)) {
       waiter.on_failed(Refusal::kRequestTooLarge);
       return {};

@@ -10,8 +10,7 @@
 //                                  ┌──── kCountsMissed ──────────────┘ a version is missing
 //   a peer connects ───────────────┴──── kAllCounts{version} ──────> replaces its copy
 //
-// A body is a list of protobuf fields. Field 1 is a SubscriptionKind byte and a name. Field 2
-// follows it, and is the number of subscribers.
+// A body is a list in the format of format/subscriber_list.hpp.
 //
 // Guarantees: A node that has ever had subscribers sends a new version each second, so a peer
 //             notices a lost message. A late peer is not awaited again until it answers.
@@ -27,6 +26,7 @@
 #include <functional>
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -34,16 +34,9 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/format/wire.hpp"
+#include "seshat/format/subscriber_list.hpp"
 
 namespace seshat {
-
-// The numbers are sent to other nodes, and must never change.
-enum class SubscriptionKind : std::uint8_t {
-  kChannel = 0,       // SUBSCRIBE
-  kPattern = 1,       // PSUBSCRIBE
-  kShardChannel = 2,  // SSUBSCRIBE; a separate namespace from kChannel
-};
 
 // The services that Pub/Sub needs from its node.
 class PubSubHost {
@@ -68,8 +61,9 @@ class SubscriberCountExchange {
 
   // ---- The subscribers of this node
   void set_local_count(SubscriptionKind kind, std::string_view name, std::uint64_t count) {
-    const std::string key = key_of(kind, name);
-    if (local_table_.try_set(key, count)) append_count(unsent_changes_, key, count);
+    const std::string key = subscriber_list::key_of(kind, name);
+    if (local_table_.try_set(key, count))
+      subscriber_list::append_count(unsent_changes_, key, count);
   }
   // Sends what has changed since the last call. Call it in each iteration of the loop.
   void send_changes() {
@@ -95,7 +89,7 @@ class SubscriberCountExchange {
                                                  std::uint64_t max_match_steps) const {
     Receivers receivers;
     for (const auto& [node, table] : remote_tables_) {
-      const auto found = table.counts.find(key_of(kind, channel));
+      const auto found = table.counts.find(subscriber_list::key_of(kind, channel));
       if (found != table.counts.end()) receivers.count += found->second;
       if (kind == SubscriptionKind::kChannel)
         table.match_patterns(channel, max_match_steps, receivers);
@@ -113,6 +107,33 @@ class SubscriberCountExchange {
         if (key.starts_with(static_cast<char>(kind))) visit(std::string_view(key).substr(1));
       }
     }
+  }
+
+  // ---- The subscribers of all nodes
+  // Returns the list for the entry of a script with these `arguments`. It is empty if nobody listens.
+  [[nodiscard]] std::string list_for_script(std::span<const std::string_view> arguments) const {
+    std::size_t total_bytes = 0;
+    bool is_any_table_full = false;
+    for_each_table([&](const Table& table) {
+      total_bytes += table.size_bytes;
+      is_any_table_full =
+          is_any_table_full ||
+          table.size_bytes + 2 * subscriber_list::kMaxArgumentBytes > kMaxTableBytes;
+    });
+    std::string list;
+    if (total_bytes <= kMaxFullyListedBytes) {
+      for_each_table([&](const Table& table) {
+        for (const auto& [key, count] : table.counts)
+          subscriber_list::append_count(list, key, count);
+      });
+      return list;
+    }
+    const bool covers_arguments =
+        try_append_patterns(list) && arguments.size() <= kMaxListedArguments && !is_any_table_full;
+    append_channels(list, arguments.first(std::min(arguments.size(), kMaxListedArguments)));
+    subscriber_list::append_coverage(list, covers_arguments ? subscriber_list::Coverage::kArguments
+                                                            : subscriber_list::Coverage::kNone);
+    return list;
   }
 
   // ---- Events
@@ -143,6 +164,11 @@ class SubscriberCountExchange {
   }
 
  private:
+  // These limit what each script pays for its list. In a Table, a name costs 64 more bytes.
+  static constexpr std::size_t kMaxFullyListedBytes = 1024;
+  static constexpr std::size_t kMaxListedPatternBytes = 512;
+  static constexpr std::size_t kMaxListedArguments = 128;
+
   // The subscribers of one node.
   struct Table {
     std::map<std::string, std::uint64_t, std::less<>> counts;  // by key_of()
@@ -170,7 +196,7 @@ class SubscriberCountExchange {
     void match_patterns(std::string_view channel, std::uint64_t max_steps,
                         Receivers& receivers) const {
       constexpr std::uint64_t kStepsPerPattern = 8;
-      const std::string prefix = key_of(SubscriptionKind::kPattern, {});
+      const std::string prefix = subscriber_list::key_of(SubscriptionKind::kPattern, {});
       for (auto entry = counts.lower_bound(prefix); entry != counts.end(); ++entry) {
         if (!entry->first.starts_with(prefix) || receivers.match_steps >= max_steps) return;
         GlobMatcher glob(max_steps);
@@ -191,15 +217,40 @@ class SubscriberCountExchange {
     std::function<void()> done;
   };
 
-  [[nodiscard]] static std::string key_of(SubscriptionKind kind, std::string_view name) {
-    std::string key(1, static_cast<char>(kind));
-    key += name;
-    return key;
+  template <class Visit>
+  void for_each_table(Visit visit) const {
+    visit(local_table_);
+    for (const auto& [node, table] : remote_tables_) visit(table);
   }
-  static void append_count(std::string& body, std::string_view key, std::uint64_t count) {
-    wire::Writer out(body, key.size());
-    out.bytes(1, key);
-    out.number(2, std::optional(count));
+  // Appends the patterns of all nodes. Returns false if some did not fit.
+  [[nodiscard]] bool try_append_patterns(std::string& list) const {
+    const std::string prefix = subscriber_list::key_of(SubscriptionKind::kPattern, {});
+    bool do_all_fit = true;
+    for_each_table([&](const Table& table) {
+      for (auto entry = table.counts.lower_bound(prefix);
+           do_all_fit && entry != table.counts.end() && entry->first.starts_with(prefix); ++entry) {
+        do_all_fit = list.size() + entry->first.size() <= kMaxListedPatternBytes;
+        if (do_all_fit) subscriber_list::append_count(list, entry->first, entry->second);
+      }
+    });
+    return do_all_fit;
+  }
+  // Appends the channels and shard channels that have one of these names.
+  void append_channels(std::string& list, std::span<const std::string_view> names) const {
+    std::string key;
+    for (auto name = names.begin(); name != names.end(); ++name) {
+      if (name->size() > subscriber_list::kMaxArgumentBytes) continue;
+      for (const auto kind : {SubscriptionKind::kChannel, SubscriptionKind::kShardChannel}) {
+        key.assign(1, static_cast<char>(kind)).append(*name);
+        std::uint64_t count = 0;
+        for_each_table([&](const Table& table) {
+          if (const auto found = table.counts.find(key); found != table.counts.end())
+            count += found->second;
+        });
+        if (count != 0 && std::find(names.begin(), name, *name) == name)
+          subscriber_list::append_count(list, key, count);
+      }
+    }
   }
 
   void send_next_version() {
@@ -218,7 +269,8 @@ class SubscriberCountExchange {
   void send_all_counts(NodeId to) {
     peers_.try_emplace(to);
     PubSubMessage message{PubSubMessageKind::kAllCounts, local_table_.version};
-    for (const auto& [key, count] : local_table_.counts) append_count(message.body, key, count);
+    for (const auto& [key, count] : local_table_.counts)
+      subscriber_list::append_count(message.body, key, count);
     host_.send_pubsub_message(to, std::move(message));
   }
   void update_copy(NodeId from, const PubSubMessage& message) {
@@ -230,12 +282,9 @@ class SubscriberCountExchange {
       table.next_request_at_ms = clock_.now_ms() + kKeepaliveIntervalMs;
       return host_.send_pubsub_message(from, {PubSubMessageKind::kCountsMissed});
     }
-    std::string_view key;
-    for (wire::Reader in(message.body); in.next();) {
-      if (in.field_number() == 1) in.read_value(key);
-      if (in.field_number() == 2)
-        in.for_each_number([&](std::uint64_t count) { table.try_set(key, count); });
-    }
+    subscriber_list::for_each_count(message.body, [&](std::string_view key, std::uint64_t count) {
+      table.try_set(key, count);
+    });
     table.version = message.number;
     host_.send_pubsub_message(from, {PubSubMessageKind::kCountsReceived, message.number});
   }
