@@ -126,7 +126,7 @@ inline void append_keyspace_section(std::string& out, const NodeComponents& node
     if (database_state.key_count == 0) continue;
     append_field(out, "db" + std::to_string(database),
                  "keys=" + std::to_string(database_state.key_count) + ",expires=" +
-                     std::to_string(database_state.expiring_key_count) + ",avg_ttl=0");
+                     std::to_string(database_state.expiring_key_count) + ",avg_ttl=0,subexpiry=0");
   }
 }
 
@@ -230,6 +230,12 @@ inline void append_persistence_section(std::string& out, const NodeComponents& n
   append_field(out, "rdb_last_save_time", save_status.last_saved_at_secs);
   append_field(out, "rdb_last_bgsave_status", save_status.last_error.empty() ? "ok" : "err");
   append_field(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
+  append_field(out, "aof_last_write_status", node.storage.disk_low() ? "err" : "ok");
+  if (is_restoring_snapshot) {  // the size of a snapshot is not known before its end
+    out +=
+        "loading_start_time:0\r\nloading_total_bytes:0\r\nloading_rdb_used_mem:0\r\n"
+        "loading_loaded_bytes:0\r\nloading_loaded_perc:0.00\r\nloading_eta_seconds:1\r\n";
+  }
 }
 
 // Returns the shard's key count, size and write rate. If this node has no replica of the shard,

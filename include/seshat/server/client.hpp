@@ -293,7 +293,14 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
                                 const ServerControl& server, std::string& out) {
   std::size_t max_input_bytes = 0;
   std::size_t max_output_bytes = 0;
+  std::size_t subscriber_count = 0;
+  std::size_t watching_client_count = 0;
+  std::size_t watched_key_count = 0;
   for (const auto& [id, client] : clients) {
+    const Session& session = client->connection.session();
+    if (session.subscriber.has_subscriptions()) ++subscriber_count;
+    if (!session.transaction.watched_keys().empty()) ++watching_client_count;
+    watched_key_count += session.transaction.watched_keys().size();
     if (client->connection.is_paused()) ++blocked_client_count;
     max_input_bytes = std::max(max_input_bytes, client->input_buffer_bytes);
     max_output_bytes =
@@ -306,6 +313,9 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
   node_info::append_field(out, "blocked_clients", blocked_client_count);
   node_info::append_field(out, "tracking_clients",
                           server.tracked_keys.tracking_client_ids().size());
+  node_info::append_field(out, "pubsub_clients", subscriber_count);
+  node_info::append_field(out, "watching_clients", watching_client_count);
+  node_info::append_field(out, "total_watched_keys", watched_key_count);
 }
 
 }  // namespace seshat

@@ -83,7 +83,14 @@ inline void append_memory_section(std::string& out, const MemoryUse& memory_use)
   };
   append_size("used_memory", process_memory.anonymous_bytes);
   append_size("used_memory_rss", process_memory.resident_bytes);
-  append_size("used_memory_peak", std::max(memory_use.peak_bytes, process_memory.anonymous_bytes));
+  const auto append_percent = [&](std::string_view name, std::uint64_t part, std::uint64_t whole) {
+    node_info::append_field(out, name,
+                            format_hundredths(whole == 0 ? 0 : part * 10'000 / whole) + "%");
+  };
+  const std::uint64_t peak_bytes = std::max(memory_use.peak_bytes, process_memory.anonymous_bytes);
+  append_size("used_memory_peak", peak_bytes);
+  append_percent("used_memory_peak_perc", process_memory.anonymous_bytes, peak_bytes);
+  append_percent("used_memory_dataset_perc", storage_memory_bytes, process_memory.anonymous_bytes);
   node_info::append_field(out, "used_memory_startup", memory_use.startup_bytes);
   node_info::append_field(out, "used_memory_dataset", storage_memory_bytes);
   node_info::append_field(out, "used_memory_overhead",

@@ -46,14 +46,15 @@ inline void cluster_info(const LocalCall& call) {
                  "\r\ncluster_known_nodes:" + std::to_string(topology.nodes.size()) +
                  "\r\ncluster_size:" + shard_count_text +
                  "\r\ncluster_current_epoch:" + epoch_text + "\r\ncluster_my_epoch:" + epoch_text +
-                 "\r\ncluster_stats_messages_sent:0\r\n" + "cluster_stats_messages_received:0\r\n" +
+                 "\r\ncluster_stats_messages_ping_sent:0\r\ncluster_stats_messages_pong_sent:0\r\n"
+                 "cluster_stats_messages_sent:0\r\ncluster_stats_messages_ping_received:0\r\n"
+                 "cluster_stats_messages_pong_received:0\r\ncluster_stats_messages_received:0\r\n"
                  "total_cluster_links_buffer_limit_exceeded:0\r\n");
 }
 
 inline void cluster_key_slot(const LocalCall& call) { call.reply().integer(slot_of(call.args[2])); }
 
-// Handles CLUSTER LINKS: lists the connected nodes. Each entry has only two of Redis's fields,
-// "direction" and "node".
+// Handles CLUSTER LINKS: lists the connected nodes. Fields that have no meaning here are 0.
 inline void cluster_links(const LocalCall& call) {
   const Topology topology = call.server.topology();
   std::vector<NodeId> connected_node_ids;
@@ -63,9 +64,13 @@ inline void cluster_links(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(connected_node_ids.size());
   for (const NodeId node : connected_node_ids) {
-    reply.map(2);
+    reply.map(6);
     reply.field("direction", "to");
     reply.field("node", redis_cluster_node_name(node));
+    reply.field("create-time", 0);
+    reply.field("events", "r");
+    reply.field("send-buffer-allocated", 0);
+    reply.field("send-buffer-used", 0);
   }
 }
 
@@ -107,15 +112,18 @@ inline std::string format_slots_led_by(const Topology& topology, NodeId node) {
   return text;
 }
 
+inline bool is_master(const Topology& topology, NodeId node) {
+  return std::ranges::any_of(topology.shards, [node](const ClusterShard& shard) {
+    return shard.leader == node || shard.is_partially_replicated;
+  });
+}
+
 // Returns the node's line in CLUSTER NODES: id, ip:port@peer port, flags, master, ping, pong,
 // epoch, link state, slots.
 inline std::string format_cluster_nodes_line(const Topology& topology, const ClusterNode& node,
                                              const Session& session) {
   const ClusterShard* shard = first_shard_on_node(topology, node.id);
-  const std::string slot_ranges_text = format_slots_led_by(topology, node.id);
-  const bool is_master =
-      !slot_ranges_text.empty() ||
-      std::ranges::any_of(topology.shards, &ClusterShard::is_partially_replicated);
+  const bool is_master = detail::is_master(topology, node.id);
   const bool is_self = node.id == topology.self;
   const bool is_up = is_self || node.connected;
   std::string line = redis_cluster_node_name(node.id) + " " + node.host + ":" +
@@ -130,7 +138,7 @@ inline std::string format_cluster_nodes_line(const Topology& topology, const Clu
               : redis_cluster_node_name(shard->leader);
   line += " 0 0 " + std::to_string(topology.epoch.value);
   line += is_up ? " connected" : " disconnected";
-  return line + slot_ranges_text + "\n";
+  return line + format_slots_led_by(topology, node.id);
 }
 
 inline void write_node_for_cluster_slots(const ClusterNode& node, const Session& session,
@@ -142,21 +150,15 @@ inline void write_node_for_cluster_slots(const ClusterNode& node, const Session&
   reply.map(0);  // the map of additional endpoints, such as a hostname, is empty
 }
 
-// Returns the shard's leader, followed by its connected followers. Nodes without a known client
-// address are left out, because clients can't use them.
-inline std::vector<const ClusterNode*> reachable_nodes_of_shard(const Topology& topology,
-                                                                const ClusterShard& shard) {
-  std::vector<const ClusterNode*> nodes;
-  const auto add_if_addressable = [&](NodeId id) {
-    const ClusterNode* node = topology.find_node(id);
-    if (node != nullptr && !node->host.empty()) nodes.push_back(node);
-  };
-  add_if_addressable(shard.leader);
+// Returns the shard's leader, followed by its followers. Nodes without a known client address are
+// left out, because clients can't use them.
+inline std::vector<const ClusterNode*> nodes_of_shard(const Topology& topology,
+                                                      const ClusterShard& shard) {
+  std::vector<const ClusterNode*> nodes = {topology.find_node_with_address(shard.leader)};
   for (const NodeId id : shard.replicas) {
-    const ClusterNode* node = topology.find_node(id);
-    const bool is_up = node != nullptr && (node->connected || id == topology.self);
-    if (id != shard.leader && is_up) add_if_addressable(id);
+    if (id != shard.leader) nodes.push_back(topology.find_node_with_address(id));
   }
+  std::erase(nodes, nullptr);
   return nodes;
 }
 
@@ -174,9 +176,15 @@ inline void write_node_for_cluster_shards(const ClusterNode& node, ClientPort::K
   reply.field("health", is_up ? "online" : "fail");
 }
 
-inline bool has_client_address(const Topology& topology, NodeId id) {
-  const ClusterNode* node = topology.find_node(id);
-  return node != nullptr && !node->host.empty();
+// Returns the node that the client has named. If there is none, replies with an error and returns
+// null.
+inline const ClusterNode* find_named_node_or_reply(const LocalCall& call,
+                                                   const Topology& topology) {
+  for (const ClusterNode& node : topology.nodes) {
+    if (redis_cluster_node_name(node.id) == call.args[2]) return &node;
+  }
+  call.reply().error("ERR Unknown node " + std::string(call.args[2].substr(0, 128)));
+  return nullptr;
 }
 
 // Returns the topology as cluster clients see it. Records when the client has seen it.
@@ -191,16 +199,47 @@ inline void cluster_nodes(const LocalCall& call) {
   const Topology topology = detail::prepare_topology_for_client(call);
   std::string text;
   for (const ClusterNode& node : topology.nodes) {
-    if (!node.host.empty()) text += detail::format_cluster_nodes_line(topology, node, call.session);
+    if (!node.host.empty())
+      text += detail::format_cluster_nodes_line(topology, node, call.session) + "\n";
   }
   call.reply().verbatim("txt", text);
+}
+
+// Handles CLUSTER REPLICAS: the lines of CLUSTER NODES for the replicas of a master.
+inline void cluster_replicas(const LocalCall& call) {
+  const Topology topology = redis_cluster_view(call.server.topology());
+  const ClusterNode* master = detail::find_named_node_or_reply(call, topology);
+  if (master == nullptr) return;
+  if (!detail::is_master(topology, master->id))
+    return call.reply().error("ERR The specified node is not a master");
+  std::vector<std::string> lines;
+  for (const ClusterNode& node : topology.nodes) {
+    if (!node.host.empty() && !detail::is_master(topology, node.id))
+      lines.push_back(detail::format_cluster_nodes_line(topology, node, call.session));
+  }
+  resp::Writer reply = call.reply();
+  reply.array(lines.size());
+  for (const std::string& line : lines) reply.bulk(line);
+}
+
+// Handles CLUSTER COUNT-FAILURE-REPORTS: how many other nodes can't reach a node.
+inline void cluster_count_failure_reports(const LocalCall& call) {
+  const Topology topology = call.server.topology();
+  const ClusterNode* node = detail::find_named_node_or_reply(call, topology);
+  if (node == nullptr) return;
+  const auto reports_failure = [node](const MemberStatus& member) {
+    return !member.is_self && member.is_connected && member.status && member.info.id != node->id &&
+           std::ranges::count(member.status->reachable_voters, node->id) == 0;
+  };
+  call.reply().integer(
+      std::ranges::count_if(call.server.cluster_status().members, reports_failure));
 }
 
 inline void cluster_slots(const LocalCall& call) {
   const Topology topology = detail::prepare_topology_for_client(call);
   std::vector<std::pair<SlotRange, const ClusterShard*>> ranges_with_shards;
   for (const ClusterShard& shard : topology.shards) {
-    if (!detail::has_client_address(topology, shard.leader)) continue;
+    if (topology.find_node_with_address(shard.leader) == nullptr) continue;
     for (const SlotRange& range : shard.slots) ranges_with_shards.emplace_back(range, &shard);
   }
   std::ranges::sort(ranges_with_shards, {},
@@ -208,7 +247,11 @@ inline void cluster_slots(const LocalCall& call) {
   resp::Writer reply = call.reply();
   reply.array(ranges_with_shards.size());
   for (const auto& [range, shard] : ranges_with_shards) {
-    auto nodes = detail::reachable_nodes_of_shard(topology, *shard);
+    auto nodes = detail::nodes_of_shard(topology, *shard);
+    const NodeId leader = shard->leader;
+    std::erase_if(nodes, [&](const ClusterNode* node) {
+      return node->id != leader && !topology.is_up(*node);
+    });
     // List the master again as a replica, because phpredis waits forever if it finds no replica to
     // read from. The duplicate confuses node-redis, so it is left out for newer libraries. These
     // are recognized by the name that they send with CLIENT SETINFO.
@@ -235,11 +278,11 @@ inline void cluster_shards(const LocalCall& call) {
       reply.integer(range.first);
       reply.integer(range.last);
     }
-    const auto nodes = detail::reachable_nodes_of_shard(topology, shard);
+    const auto nodes = detail::nodes_of_shard(topology, shard);
     reply.bulk("nodes");
     reply.array(nodes.size());
     for (const ClusterNode* node : nodes) {
-      const bool is_up = node->connected || node->id == topology.self;
+      const bool is_up = topology.is_up(*node);
       detail::write_node_for_cluster_shards(*node, call.session.port.kind, node->id == shard.leader,
                                             is_up, replication_offset(status, node->id, shard.id),
                                             reply);
@@ -251,6 +294,10 @@ inline void cluster_shards(const LocalCall& call) {
 
 // clang-format off
 inline constexpr auto kClusterSubcommands = std::to_array<Command>({
+    {.name = "cluster|count-failure-reports", .local = &cluster_count_failure_reports, .arity = 3,
+     .flags = kStale, .group = "cluster", .since = "3.0.0",
+     .complexity = "O(N) where N is the number of nodes",
+     .summary = "Counts the other nodes that can't reach a node", .syntax = "node-id=string"},
     {.name = "cluster|countkeysinslot", .read = &key_commands::count_keys_in_slot, .arity = 3,
      .flags = kStale | kReadOnly | kNoMulti, .group = "cluster", .since = "3.0.0",
      .complexity = "O(N) where N is the number of keys in the slot",
@@ -279,9 +326,15 @@ inline constexpr auto kClusterSubcommands = std::to_array<Command>({
     {.name = "cluster|nodes", .local = &cluster_nodes, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the nodes and their slots"},
+    {.name = "cluster|replicas", .local = &cluster_replicas, .arity = 3, .flags = kStale,
+     .group = "cluster", .since = "5.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the replicas of a master", .syntax = "node-id=string"},
     {.name = "cluster|shards", .local = &cluster_shards, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "7.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Lists the shards and their nodes"},
+    {.name = "cluster|slaves", .local = &cluster_replicas, .arity = 3, .flags = kStale,
+     .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
+     .summary = "Lists the replicas of a master", .syntax = "node-id=string"},
     {.name = "cluster|slots", .local = &cluster_slots, .arity = 2, .flags = kStale,
      .group = "cluster", .since = "3.0.0", .complexity = "O(N) where N is the number of nodes",
      .summary = "Maps slot ranges to nodes"},

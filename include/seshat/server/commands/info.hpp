@@ -21,6 +21,7 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/server/commands/connection.hpp"
+#include "seshat/server/commands/info_constants.hpp"
 #include "seshat/server/commands/replication.hpp"
 #include "seshat/server/commands/sentinel.hpp"
 #include "seshat/server/control.hpp"
@@ -28,9 +29,9 @@
 
 namespace seshat::info_commands {
 
-inline constexpr std::array<std::string_view, 13> kInfoSections = {
-    "server", "clients",      "memory",     "persistence",  "stats",   "raft",    "replication",
-    "cpu",    "commandstats", "errorstats", "latencystats", "cluster", "keyspace"};
+inline constexpr std::array<std::string_view, 14> kInfoSections = {
+    "server", "clients", "memory",       "persistence", "stats",        "raft",    "replication",
+    "cpu",    "modules", "commandstats", "errorstats",  "latencystats", "cluster", "keyspace"};
 inline constexpr std::array<std::string_view, 5> kSentinelInfoSections = {
     "server", "clients", "stats", "cpu", "sentinel"};
 
@@ -61,10 +62,14 @@ inline void append_section(const LocalCall& call, std::string_view section, std:
     append_field(out, "redis_version", connection_commands::kRedisVersion);
     append_field(out, "seshat_version", kVersion);
     append_field(out, "redis_mode", redis_mode_name(session.mode));
-    append_field(out, "tcp_port",
-                 session.local_address.substr(session.local_address.rfind(':') + 1));
+    const HostPort local = split_host_port(session.local_address).value_or(HostPort{});
+    append_field(out, "tcp_port", local.port);
+    append_field(out, "listener0",
+                 std::string("name=") + (session.port.uses_tls ? "tls" : "tcp") +
+                     ",bind=" + local.host + ",port=" + std::to_string(local.port));
   }
   call.server.append_info(section, out);
+  append_constant_fields(section, out);
 }
 
 }  // namespace detail

@@ -79,18 +79,21 @@ inline void write_field_map(const ReplyFields& fields, resp::Writer& reply) {
 
 // Returns the reply fields that masters, replicas and Sentinels have in common.
 inline ReplyFields common_instance_fields(const ClusterNode* node, std::string port,
-                                          std::string name, std::string flags) {
-  return {{"name", std::move(name)},
-          {"ip", node == nullptr ? "" : node->host},
-          {"port", std::move(port)},
-          {"runid", node == nullptr ? "" : redis_cluster_node_name(node->id)},
-          {"flags", std::move(flags)},
-          {"link-pending-commands", "0"},
-          {"link-refcount", "1"},
-          {"last-ping-sent", "0"},
-          {"last-ok-ping-reply", "0"},
-          {"last-ping-reply", "0"},
-          {"down-after-milliseconds", "0"}};
+                                          std::string name, const std::string& flags) {
+  ReplyFields fields = {{"name", std::move(name)},
+                        {"ip", node == nullptr ? "" : node->host},
+                        {"port", std::move(port)},
+                        {"runid", node == nullptr ? "" : redis_cluster_node_name(node->id)},
+                        {"flags", flags},
+                        {"link-pending-commands", "0"},
+                        {"link-refcount", "1"},
+                        {"last-ping-sent", "0"},
+                        {"last-ok-ping-reply", "0"},
+                        {"last-ping-reply", "0"}};
+  if (flags.find("s_down") != std::string::npos) fields.emplace_back("s-down-time", "0");
+  if (flags.find("o_down") != std::string::npos) fields.emplace_back("o-down-time", "0");
+  fields.emplace_back("down-after-milliseconds", "0");
+  return fields;
 }
 
 inline void append_fields(ReplyFields& fields, ReplyFields extra_fields) {
@@ -108,7 +111,7 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
   const bool has_leader = current_leader(topology, shard) != nullptr;
   ReplyFields fields =
       common_instance_fields(leader, main_port(call, leader), std::string(master_name),
-                             has_leader ? "master" : "master,s_down,o_down");
+                             has_leader ? "master" : "s_down,o_down,master,disconnected");
   append_fields(fields, {{"info-refresh", "0"},
                          {"role-reported", "master"},
                          {"role-reported-time", "0"},
