@@ -70,10 +70,8 @@ def leader(nodes):
     for host, port in nodes:
         try:
             with redis.Redis(host, port, socket_timeout=1) as node:
-                for address, told in node.cluster("NODES").items():
-                    if "master" in told["flags"] and told["connected"]:
-                        host, _, port = address.rpartition(":")
-                        return host, int(port)
+                if address := node.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"):
+                    return address[0].decode(), int(address[1])
         except (redis.ConnectionError, redis.TimeoutError):
             continue
     raise redis.ConnectionError("no node knows a leader")

@@ -1,4 +1,4 @@
-# Three nodes on one machine, to try a cluster. Clients can use any of the ports 6379 to 6381.
+# Three nodes on one machine, to try a cluster. Each of the ports 6379 to 6381 is a standalone server with all keys.
 # The password is "secret", unless you set SESHAT_PASSWORD.
 #   docker compose --file scripts/deploy/compose.yaml up
 name: seshat
@@ -13,6 +13,9 @@ x-node: &node
   stop_grace_period: 60s
   environment:
     SESHAT_NODE_INTERNAL_ADDR: 0.0.0.0:7379
+    # For clients in the same network: port 26379 is a Sentinel, and 6479 a Redis Cluster.
+    SESHAT_CLIENT_SENTINEL_PORT_OFFSET: "20000"
+    SESHAT_CLIENT_CLUSTER_PORT_OFFSET: "100"
     # For a Prometheus in the same network: the password also protects the metrics.
     SESHAT_ADMIN_HTTP_ADDR: 0.0.0.0:9090
     SESHAT_CLUSTER_INITIAL_MEMBERS: 1=seshat-1:7379,2=seshat-2:7379,3=seshat-3:7379

@@ -106,7 +106,7 @@ def test_deletes_commit_when_a_low_disk_is_needed(start, trouble):
 
 def test_a_paused_node_serves_reads_and_returns_when_the_leader_dies(start):
     """The writes that it lacks do not fit on its disk, but a snapshot does."""
-    nodes = start(3, "--client.on_follower=forward")
+    nodes = start(3, "--client.mode=standalone")
     leader, small, other = sorted(nodes, key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
     leave_free(small, 20)
     assert eventually(lambda: is_paused(small))
@@ -118,7 +118,7 @@ def test_a_paused_node_serves_reads_and_returns_when_the_leader_dies(start):
 
 
 def test_a_paused_node_lets_no_client_wait_for_ever_and_obeys_no_deleted_user(start, cleanup):
-    nodes = start(3, "--client.on_follower=forward")
+    nodes = start(3, "--client.mode=standalone")
     leader, small, _ = sorted(nodes, key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
     for user in "ann", "bob":
         assert ask(small.port, "ACL", "SETUSER", user, "on", ">secret", "~*", "+@all") == OK

@@ -13,6 +13,7 @@ import threading
 import waiting
 from nodes import HOST, Node, Process, ask, founders
 from ports import free_port
+from resp import plain
 
 from ..redis.servers import RedisProcess, redis_executable
 
@@ -103,15 +104,11 @@ class Seshat(Servers):
         leaders = set()
         for port, node in self._nodes.items():
             node.check()
-            reply = ask(port, "CLUSTER", "NODES")
-            if reply is None or reply[0] != "$":
+            replies = [ask(port, "SENTINEL", question, "mymaster") for question in ("GET-MASTER-ADDR-BY-NAME", "CKQUORUM")]
+            if not all(reply and reply[1] for reply in replies) or not plain(replies[1]).startswith(f"OK {len(self._nodes)} "):
                 return None
-            rows = [line.split() for line in reply[1].decode().splitlines()]
-            if len([row for row in rows if row[7] == "connected"]) != len(self._nodes):
-                return None
-            leaders.add(tuple(row[1] for row in rows if "master" in row[2]))
-        ports = [address.partition("@")[0] for address in leaders.pop()] if len(leaders) == 1 else []
-        return int(ports[0].rpartition(":")[2]) if len(ports) == 1 else None
+            leaders.add(int(plain(replies[0])[1]))
+        return leaders.pop() if len(leaders) == 1 else None
 
     def kill_leader(self):
         leader = eventually(self._find_leader, "the nodes do not agree who leads")

@@ -53,7 +53,7 @@ def test_one_transaction_adds_10000_jobs(connect):
 
 
 def test_config_set_raises_the_size_of_requests_for_connected_clients(start_cluster):
-    cluster = start_cluster(3, "--client.on_follower=forward", "--storage.memory_mb=512")
+    cluster = start_cluster(3, "--client.mode=standalone", "--storage.memory_mb=512")
     cluster.await_newest_version()
     follower = next(node for node in cluster.running() if "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
     client, value = Connection(follower.port), b"v" * (40 << 20)

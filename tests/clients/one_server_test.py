@@ -21,24 +21,6 @@ def leader_first(cluster):
     return sorted(cluster.running(), key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))
 
 
-def roles(client):
-    in_info = plain(client.call("INFO", "replication")).split("role:")[1].split()[0]
-    return in_info, plain(client.call("ROLE"))[0], plain(client.call("HELLO"))["role"]
-
-
-@pytest.mark.parametrize("command", ["READONLY", "CLUSTER SLOTS"])
-def test_a_follower_is_a_master_until_the_client_shows_that_it_knows_replicas(cluster, command):
-    client = Connection(leader_first(cluster)[-1].port, 3)
-    assert roles(client) == ("master", "master", "master")
-    client.call(*command.split())
-    assert roles(client) == ("slave", "slave", "replica")
-
-
-def test_a_setting_shows_the_real_role(start_cluster):
-    follower = leader_first(start_cluster(3, "--applications", "--client.role=raft"))[-1]
-    assert roles(Connection(follower.port, 3)) == ("slave", "slave", "replica")
-
-
 @contextlib.contextmanager
 def frozen(node):
     node.pause()

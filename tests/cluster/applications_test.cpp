@@ -78,24 +78,6 @@ TEST_CASE("a pipeline of reads is answered by a follower where large values are 
   CHECK(std::count(replies.begin(), replies.end(), "v") == 2000);
 }
 
-TEST_CASE("only clients that have asked for the topology are redirected", "[forwarding]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
-  const int follower = cluster.others(cluster.leader()).front();
-  Client plain = cluster.client(follower);
-  Client aware = cluster.client(follower);
-  CHECK(plain.ask("SET", "k", "1") == "+OK");
-  CHECK(aware.ask("INCR", "k") == ":2");
-  (void)aware.ask("CLUSTER", "SLOTS");
-  CHECK_THAT(aware.ask("INCR", "k"), StartsWith("-MOVED "));
-  CHECK_THAT(aware.ask("GET", "k"), StartsWith("-MOVED "));
-  CHECK(plain.ask("WATCH", "k") == "+OK");
-  CHECK(plain.ask("MULTI") == "+OK");
-  CHECK(plain.ask("INCR", "k") == "+QUEUED");
-  CHECK(plain.ask("EXEC") == ":3");
-  CHECK(aware.ask("RESET") == "+RESET");
-  CHECK(aware.ask("GET", "k") == "3");
-}
-
 // A write that is under way when the leader dies may have happened. Its client then loses its connection, as if
 // a Redis server had died.
 TEST_CASE("clients of other nodes wait for the next leader when theirs is killed") {

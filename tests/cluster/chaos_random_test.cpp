@@ -136,7 +136,7 @@ const std::vector<RandomFaults::Kind>& RandomFaults::kinds() {
 
 ClusterOptions options_of(bool forwards) {
   ClusterOptions options{.started = false};
-  if (forwards) options.settings["client.on_follower"] = "\"forward\"";
+  if (forwards) options.settings["client.mode"] = "\"standalone\"";
   return options;
 }
 

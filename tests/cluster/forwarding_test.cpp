@@ -10,7 +10,7 @@
 namespace seshat::tests::forwarding_test {
 namespace {
 
-ClusterOptions forwarding() { return {.settings = {{"client.on_follower", "\"forward\""}}}; }
+ClusterOptions forwarding() { return {.settings = {{"client.mode", "\"standalone\""}}}; }
 
 // A follower that knows its leader.
 int follower_of(Cluster& cluster) { return cluster.others(cluster.leader()).front(); }

@@ -69,7 +69,7 @@ TEST_CASE("a message arrives although its publisher did not wait for the reply t
 }
 
 TEST_CASE("for applications, PUBSUB counts the subscribers of all nodes") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   (void)cluster.leader();
   std::vector<Client> subscribers;
   for (const int node : cluster.nodes()) {
@@ -152,7 +152,7 @@ TEST_CASE("a message of a transaction is sent once, although every node applies 
 }
 
 TEST_CASE("a message of a script is sent once by each node, after what the script wrote") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   (void)cluster.leader();
   std::vector<Client> subscribers;
   for (const int node : cluster.nodes()) {
@@ -168,7 +168,7 @@ TEST_CASE("a message of a script is sent once by each node, after what the scrip
 }
 
 TEST_CASE("messages of scripts, transactions and PUBLISH arrive in the order of their requests") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   (void)cluster.leader();
   std::vector<Client> subscribers;
   for (const int node : cluster.nodes()) {

@@ -44,7 +44,7 @@ void work(Cluster& cluster, Ledger& ledger) {
 
 TEST_CASE("a client on any node gets what is pushed on another") {
   ClusterOptions options;
-  options.settings = {{"client.on_follower", "\"forward\""}};
+  options.settings = {{"client.mode", "\"standalone\""}};
   Cluster cluster(options);
   REQUIRE(cluster.settled());
   const int leader = cluster.leader();
@@ -101,7 +101,7 @@ std::vector<std::unique_ptr<Client>> waiting_clients(const Cluster& cluster, int
 }
 
 TEST_CASE("clients wait on followers while the leader ends, and then get one element each") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"forward\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   const bool is_killed = GENERATE(true, false);

@@ -21,7 +21,7 @@ std::string stored(const Cluster& cluster, int node, const std::string& body) {
 
 TEST_CASE("what one node has stored runs on all nodes, also after failovers and restarts",
           "[scripts]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   const std::string sha1 = stored(cluster, cluster.others(leader).front(), kUnlock);
@@ -73,7 +73,7 @@ TEST_CASE("a node that gets a snapshot has the scripts, and what they wrote", "[
 }
 
 TEST_CASE("the node with the least memory sets the limit of scripts that write", "[scripts]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"forward\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   const int leader = cluster.leader();
   const int small = cluster.others(leader).at(0);
   const std::string hungry = "local t = {} for i = 1, 12 do t[i] = ('x'):rep(1e6 + i) end ";

@@ -25,7 +25,7 @@ ClusterOptions with_shards(ClusterOptions options = {}) {
 
 // One node whose clients see a single server.
 ClusterOptions one_node() {
-  return with_shards({.nodes = 1, .settings = {{"client.on_follower", "\"auto\""}}});
+  return with_shards({.nodes = 1, .settings = {{"client.mode", "\"standalone\""}}});
 }
 
 // A line of SESHAT.SHARDS.

@@ -121,8 +121,8 @@ TEST_CASE("a node that stops waits for a client that reads its replies late") {
 }
 
 TEST_CASE("a follower that stops answers a write that its leader does not answer", "[waits]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"forward\""},
-                                {"limits.raft_rpc_timeout_secs", "60"}}});
+  Cluster cluster(
+      {.settings = {{"client.mode", "\"standalone\""}, {"limits.raft_rpc_timeout_secs", "60"}}});
   REQUIRE(cluster.settled());
   const int follower = cluster.followers().front();
   Client client = cluster.client(follower);

@@ -348,7 +348,7 @@ TEST_CASE("under load for SOAK_SECONDS, memory, files, threads and latency stay 
   Cluster cluster({.started = false,
                    .settings = {{"storage.block_cache_mb", "16"},
                                 {"cluster.shards", std::to_string(kShards)},
-                                {"client.on_follower", "\"forward\""},
+                                {"client.mode", "\"standalone\""},
                                 {"sql.enabled", "true"}}});
   std::map<int, ReservedPort> sql_ports;
   for (const int node : cluster.nodes()) {

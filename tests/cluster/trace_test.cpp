@@ -132,7 +132,7 @@ TEST_CASE("`seshat trace` shows where a request spent its time, on all three nod
 
 TEST_CASE("the trace of a forwarded request contains the steps of the leader") {
   Cluster cluster(
-      {.settings = {{"client.on_follower", "\"forward\""}, {"raft.read_mode", "\"read-index\""}}});
+      {.settings = {{"client.mode", "\"standalone\""}, {"raft.read_mode", "\"read-index\""}}});
   const int leader = cluster.leader();
   REQUIRE(cluster.settled());
   const int follower = cluster.others(leader).front();

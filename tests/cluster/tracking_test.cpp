@@ -78,7 +78,7 @@ bool agree(Cluster& cluster, std::vector<CachingClient>& readers) {
 }  // namespace
 
 TEST_CASE("no client keeps an old value, whichever nodes read and write", "[tracking]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   (void)cluster.leader();
   std::vector<CachingClient> readers;
   std::vector<Client> writers;
@@ -99,7 +99,7 @@ TEST_CASE("no client keeps an old value, whichever nodes read and write", "[trac
 }
 
 TEST_CASE("no client keeps an old value when the leader is killed", "[tracking]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   REQUIRE(cluster.settled());
   const int leader = cluster.leader();
   std::vector<CachingClient> readers;
@@ -122,7 +122,7 @@ TEST_CASE("no client keeps an old value when the leader is killed", "[tracking]"
 
 // Other nodes may acknowledge writes that this node does not receive.
 TEST_CASE("clients of a node that is cut off forget everything", "[tracking]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   const int leader = cluster.leader();
   const std::vector<int> followers = cluster.others(leader);
   const int alone = GENERATE(0, 1) == 0 ? leader : followers[0];
@@ -138,7 +138,7 @@ TEST_CASE("clients of a node that is cut off forget everything", "[tracking]") {
 
 // The others compact their logs while this node is paused, so that it needs a snapshot.
 TEST_CASE("no client keeps an old value when its node gets a snapshot", "[tracking]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""},
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""},
                                 {"raft.snapshot_interval_entries", "1000"},
                                 {"raft.snapshot_interval_bytes", "1000000"},
                                 {"raft.max_log_size_bytes", "1000000"}}});

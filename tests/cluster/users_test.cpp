@@ -21,7 +21,7 @@ Client shop(const Cluster& cluster, int node) {
 
 TEST_CASE("a user that one node has made exists on all nodes, also after failovers and restarts",
           "[users]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""}}});
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
   const int leader = cluster.leader();
   const int follower = cluster.others(leader).front();
   Client admin = cluster.client(follower);
@@ -50,7 +50,7 @@ TEST_CASE("a user that one node has made exists on all nodes, also after failove
 }
 
 TEST_CASE("a node that gets a snapshot has the users", "[users]") {
-  Cluster cluster({.settings = {{"client.on_follower", "\"auto\""},
+  Cluster cluster({.settings = {{"client.mode", "\"standalone\""},
                                 {"raft.snapshot_interval_entries", "1000"},
                                 {"raft.snapshot_interval_bytes", "1000000"},
                                 {"raft.max_log_size_bytes", "1000000"}}});

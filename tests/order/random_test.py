@@ -11,7 +11,7 @@ from .workload import Workload
 FAILOVERS = (Workload.kill_leader, Workload.transfer_leadership)
 ALL_FAULTS = (Workload.move_slots, *FAILOVERS)
 STRICT = (*APPLICATIONS, "--client.pipeline_order=strict")
-NO_PROFILE = ("--client.on_follower=forward", "--limits.max_value_size_bytes=4000000", "--limits.max_steps_per_write=100000000")
+NO_PROFILE = ("--client.mode=standalone", "--limits.max_value_size_bytes=4000000", "--limits.max_steps_per_write=100000000")
 VARIANTS = {  # nodes, shards, flags, faults
     "one_node": (1, 1, APPLICATIONS, ()),
     "three_nodes": (3, 1, APPLICATIONS, ()),

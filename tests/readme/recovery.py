@@ -21,7 +21,7 @@ STARTING = threading.Lock()  # for the list of terminals
 SETTINGS = """
 node = {{id = {id}, data_dir = "data", client_addr = "{host}:6379", internal_addr = "{host}:7379"}}
 cluster = {{{origin}, secret = "the-secret-of-all-nodes"}}
-client = {{requirepass = "of-default", on_follower = "forward", acl_file = "local.acl"}}
+client = {{requirepass = "of-default", mode = "standalone", acl_file = "local.acl"}}
 admin = {{http_addr = "{host}:9090"}}
 sql = {{enabled = true, addr = "{host}:5432", archive_dir = "{archive}"}}
 """

@@ -97,14 +97,6 @@ def test_script_for_applications(run, protocol):
     run.compare("applications.txt", protocol, run.seshat("--applications"), [])
 
 
-def test_a_cluster_client_sees_a_cluster_with_applications(run):
-    client = resp.Connection(run.seshat("--applications"))
-    assert b"cluster_enabled:0" in client.call("INFO")[1] and resp.is_error(client.call("CLUSTER", "INFO"))
-    client.call("CLUSTER", "SLOTS")
-    info = client.call("INFO", "all")[1]
-    assert b"redis_mode:cluster" in info and b"cluster_enabled:1" in info
-
-
 def test_a_setting_shows_the_cluster_to_all_clients(run):
     client = resp.Connection(run.seshat("--applications", "--client.mode=cluster"))
     assert b"cluster_enabled:1" in client.call("INFO")[1] and b"cluster_state:ok" in client.call("CLUSTER", "INFO")[1]

@@ -75,5 +75,5 @@ def compare_with_redis():
             cluster.await_even_replicas(3)
             cluster.await_even_leaders()
             seen = census(cluster.ports())
-        expected = only_masters if shards > 1 and not flags else with_replicas
+        expected = only_masters if shards > 1 else with_replicas
         assert seen == expected, f"{shards} shards on {founders} nodes {flags}: {seen}"

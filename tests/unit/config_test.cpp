@@ -988,7 +988,7 @@ TEST_CASE("the profile for applications changes what no other setting does") {
   CHECK(file.config.limits.max_value_size_bytes == 16'777'216);
   CHECK(file.config.limits.max_request_size_bytes == 64 << 20);
   CHECK(file.config.cluster_max_request_bytes() == 32 << 20);
-  CHECK(file.config.client.on_follower == Config::FollowerRequestPolicy::kAuto);
+  CHECK(file.config.client.mode == ServerMode::kStandalone);
   const ConfigLoadResult flag = seshat::load_config({"--applications", memory}, {});
   CHECK(flag.config.limits.max_key_size_bytes == 8192);
   CHECK(flag.config ==
@@ -998,22 +998,69 @@ TEST_CASE("the profile for applications changes what no other setting does") {
 
 TEST_CASE("a setting that cancels the profile gets a warning with its place and the remedy") {
   const std::string file = "[limits]\nmax_key_size_bytes = 512\n[storage]\nmemory_mb = 256\n";
-  const Environment variable = {{"SESHAT_CLIENT_ON_FOLLOWER", "redirect"}};
-  CHECK(
-      lines_of(load(file, {"--applications"}, variable).warnings) ==
-      "SESHAT_CLIENT_ON_FOLLOWER: client.on_follower = \"redirect\": cancels node.profile = "
-      "\"applications\", which sets \"auto\"; remove this setting to use the value of the profile\n"
-      "seshat.toml:2: limits.max_key_size_bytes = 512: cancels node.profile = \"applications\", "
-      "which sets 8192; remove this setting to use the value of the profile\n");
+  const Environment variable = {{"SESHAT_CLIENT_MODE", "cluster"}};
+  CHECK(lines_of(load(file, {"--applications"}, variable).warnings) ==
+        "SESHAT_CLIENT_MODE: client.mode = \"cluster\": cancels node.profile = "
+        "\"applications\", which sets \"standalone\"; remove this setting to use the value of the "
+        "profile. " +
+            std::string(kAdviceForPlainClients) +
+            "\n"
+            "seshat.toml:2: limits.max_key_size_bytes = 512: cancels node.profile = "
+            "\"applications\", "
+            "which sets 8192; remove this setting to use the value of the profile\n");
   CHECK(lines_of(load(file, {}, variable).warnings).empty());
 }
 
 TEST_CASE("a setting that goes as far as the profile, or further, gets no warning") {
-  CHECK(warnings_of_flags({"--applications", "--storage.memory_mb=256",
-                           "--client.on_follower=forward", "--client.on_unknown_outcome=disconnect",
+  CHECK(warnings_of_flags({"--applications", "--storage.memory_mb=256", "--client.mode=replicated",
+                           "--client.on_unknown_outcome=disconnect",
                            "--limits.max_key_size_bytes=8192",
                            "--limits.max_value_size_bytes=20000000"})
             .empty());
+}
+
+TEST_CASE("the values of 1.2 that client.mode has replaced give the closest mode, and a warning") {
+  using enum ServerMode;
+  const auto [lines, profile, mode] = GENERATE(table<std::string, std::string, ServerMode>({
+      {"on_follower = 'forward'", "default", kStandalone},
+      {"on_follower = 'auto'", "default", kStandalone},
+      {"on_follower = 'redirect'", "applications", kCluster},
+      {"on_follower = 'auto'\nmode = 'cluster'", "default", kCluster},
+      {"on_follower = 'forward'\nrole = 'raft'", "default", kReplicated},
+      {"role = 'raft'", "applications", kReplicated},
+      {"role = 'raft'", "default", kCluster},
+      {"mode = 'auto'", "applications", kStandalone},
+      {"mode = 'auto'", "default", kCluster},
+  }));
+  const ConfigLoadResult result = load("[client]\n" + lines + "\n", {"--node.profile=" + profile});
+  CHECK(lines_of(result.problems).empty());
+  CHECK(result.config.client.mode == mode);
+  CHECK_THAT(
+      lines_of(result.warnings),
+      StartsWith("seshat.toml:") &&
+          ContainsSubstring("replace it with client.mode = \"" +
+                            std::string(config::kServerModes.at(static_cast<std::size_t>(mode)))));
+}
+
+TEST_CASE("flags and variables of 1.2 are read as its files are") {
+  CHECK(seshat::load_config({"--client.on_follower=forward"}, {{"SESHAT_CLIENT_ROLE", "raft"}})
+            .config.client.mode == ServerMode::kReplicated);
+  CHECK_THAT(refusal_of_flags({"--client.on_follower=never"}), ContainsSubstring("\"redirect\""));
+  CHECK_THAT(refusal("[client]\nrole = 1\n"), ContainsSubstring("not an integer"));
+}
+
+TEST_CASE("a port offset must give a port that exists and is free") {
+  CHECK_THAT(refusal_of_flags({"--client.sentinel_port_offset=60000"}),
+             ContainsSubstring("gives the port 66379, but the highest is 65535"));
+  CHECK_THAT(
+      refusal_of_flags({"--client.sentinel_port_offset=20000", "--advertise-client-addr=a:50000"}),
+      ContainsSubstring("gives the port 70000"));
+  CHECK_THAT(
+      refusal_of_flags({"--client.cluster_port_offset=1000", "--internal-addr=127.0.0.1:7379"}),
+      ContainsSubstring("gives the port 7379, which node.internal_addr uses"));
+  CHECK_THAT(
+      refusal_of_flags({"--client.cluster_port_offset=1", "--client.sentinel_port_offset=1"}),
+      ContainsSubstring("which client.cluster_port_offset uses"));
 }
 
 TEST_CASE("a file that spells out all defaults gets a warning for each setting of the profile") {

@@ -29,7 +29,7 @@ existingSecret: ""
 # Each Secret needs the keys tls.crt, tls.key and ca.crt, as cert-manager makes them. Nodes notice a renewal.
 tls:
   clients:
-    # Makes TLS mandatory on the ports 6379 and 5432. The certificate needs the names NAME.NAMESPACE.svc and
+    # Makes TLS mandatory on the ports for Redis clients and SQL. The certificate needs the names NAME.NAMESPACE.svc and
     # *.NAME-nodes.NAMESPACE.svc.
     # NAME is the name of the Service for clients.
     secret: ""

@@ -30,7 +30,8 @@ struct Node final : PubSubRelay::Host, LocalSubscribers {
   void send_pubsub_message(NodeId to, PubSubMessage published) override;
   [[nodiscard]] bool is_connected(NodeId node) const override;
   [[nodiscard]] const std::map<NodeId, std::string>& other_nodes() const override { return others; }
-  void deliver(bool is_sharded, std::string_view channel, std::string_view text) override {
+  void deliver(bool is_sharded, std::string_view channel, std::string_view text,
+               bool /*skips_cluster_clients*/) override {
     received.push_back(std::string(is_sharded ? "shard " : "") + std::string(channel) + ": " +
                        std::string(text));
   }

@@ -615,19 +615,6 @@ TEST_CASE("a lost leader stays listed, but calls itself a replica", "[commands]"
   CHECK_THAT(client.ask("HELLO"), ContainsSubstring(bulk("role") + bulk("replica")));
 }
 
-TEST_CASE("a client that asks for the topology can be redirected, until RESET", "[commands]") {
-  for (const char* line : {"CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"}) {
-    Client client;
-    client.ask("CLUSTER INFO");
-    client.ask("CLUSTER MYID");
-    CHECK_FALSE(client.session.is_cluster_aware);
-    client.ask(line);
-    CHECK(client.session.is_cluster_aware);
-    client.ask("RESET");
-    CHECK_FALSE(client.session.is_cluster_aware);
-  }
-}
-
 TEST_CASE("CLUSTER SHARDS has the shape of Redis, in both protocols", "[commands]") {
   for (const bool resp3 : {false, true}) {
     Client client;
@@ -675,7 +662,7 @@ TEST_CASE("SENTINEL gives the leader's address for any name, and null without on
   CHECK(client.ask(ask + "mymaster") == "*2\r\n" + bulk("10.0.0.2") + bulk("6380"));
   CHECK(client.ask(ask + "another") == client.ask(ask + "mymaster"));
   client.server.shown.nodes[1].tls_port = 7000;
-  client.session.uses_tls = true;
+  client.session.port.uses_tls = true;
   CHECK(client.ask(ask + "mymaster") == "*2\r\n" + bulk("10.0.0.2") + bulk("7000"));
   client.server.shown.shards[0].has_leader = false;
   CHECK(client.ask(ask + "mymaster") == "*-1\r\n");

@@ -70,6 +70,7 @@ struct Client {
     turn();
     return *this;
   }
+  void use_forwarding() { REQUIRE(send("SESHAT.FORWARD\r\n").got() == "+OK\r\n"); }
   // What it got since it was asked last.
   std::string got() {
     turn();
@@ -336,7 +337,7 @@ TEST_CASE("a new script behind a write goes to the log at once", "[connection]")
 
 TEST_CASE("if a write is refused, its deferred reads run before its retry", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SET k 1\r\nGET k\r\nSET k 2\r\n");
   client.db.apply_next();
   client.db.fail_next(Refusal::kNotLeader);
@@ -411,7 +412,7 @@ TEST_CASE("a read does not wait for a read of another shard", "[connection]") {
 
 TEST_CASE("a read that waits for an earlier read also waits for its retry", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.db.has_lease = false;
   client.send("GET k\r\n");
   client.db.has_lease = true;
@@ -546,7 +547,7 @@ TEST_CASE("SCRIPT LOAD is answered after the last shard", "[connection]") {
 
 TEST_CASE("if a part of SCRIPT LOAD fails, its outcome is unknown", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SCRIPT LOAD return\r\n");
   REQUIRE(client.db.proposed.size() == 3);
   client.db.apply_next();
@@ -560,7 +561,7 @@ TEST_CASE("if a part of SCRIPT LOAD fails, its outcome is unknown", "[connection
 TEST_CASE("if all parts of SCRIPT LOAD fail, the error is one that leaves the outcome open",
           "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SCRIPT LOAD return\r\n");
   client.db.fail_next(Refusal::kLogFull);
   const bool is_first = GENERATE(true, false);
@@ -571,7 +572,7 @@ TEST_CASE("if all parts of SCRIPT LOAD fail, the error is one that leaves the ou
 
 TEST_CASE("a part that no leader has accepted is repeated before later requests", "[connection]") {
   Client client(RoutingTable(initial_shard_map(2)));
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SCRIPT LOAD return\r\n");
   client.db.apply_next();
   client.db.fail_next(Refusal::kNotLeader);
@@ -819,7 +820,7 @@ TEST_CASE("what would be forwarded waits for a leader, and keeps its order", "[c
   const std::string write = GENERATE("SET k v", "MULTI\r\nSET k v\r\nEXEC");
   Client client;
   AccessControl& access = client.host.fixed_server.access;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   access.should_wait_for_leader = true;
   client.send("PING\r\n" + write + "\r\nPING\r\n");
   CHECK_THAT(client.got(), StartsWith("+PONG\r\n") && !EndsWith("+PONG\r\n+PONG\r\n"));
@@ -836,7 +837,6 @@ TEST_CASE("what would be forwarded waits for a leader, and keeps its order", "[c
 TEST_CASE("a client that can be redirected waits for a leader only to learn its address",
           "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
   client.host.fixed_server.access.should_wait_for_leader = true;
   client.send("CLUSTER SLOTS\r\nDEL k\r\nSENTINEL GET-MASTER-ADDR-BY-NAME m\r\n");
   CHECK(client.db.proposed.size() == 1);
@@ -852,7 +852,7 @@ TEST_CASE("a forwarded read is repeated if it reached a node that no longer lead
           "[connection]") {
   Client client;
   AccessControl& access = client.host.fixed_server.access;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.db.has_lease = false;
   client.db.memory.set("k", "v");
   client.send("GET k\r\n");
@@ -876,7 +876,7 @@ TEST_CASE("a write that nobody has executed is repeated, and later requests come
   const std::string write = GENERATE("INCR k", "EVALSHA 0123456789012345678901234567890123456789 0",
                                      "MULTI\r\nINCR k\r\nEXEC");
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send(write + "\r\n");
   REQUIRE(client.db.proposed.size() == 1);
   const auto arguments = client.db.proposed[0].arguments;
@@ -894,7 +894,7 @@ TEST_CASE("a write that nobody has executed is repeated, and later requests come
 
 TEST_CASE("repeated writes wait for room in the new leader's log", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SET k 1\r\nSET k 2\r\n");
   client.db.log_full = true;
   for (int write = 0; write < 2; ++write) client.db.fail_next(Refusal::kNotLeader);
@@ -912,7 +912,7 @@ TEST_CASE("repeated writes wait for room in the new leader's log", "[connection]
 
 TEST_CASE("a write that is repeated counts as memory once", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send(bulk_command({"SET", "k", std::string(10'000, 'v')}));
   const std::size_t memory_bytes = client.connection.memory_bytes();
   for (int i = 0; i < 10; ++i) {
@@ -926,7 +926,7 @@ TEST_CASE("a write that is repeated counts as memory once", "[connection]") {
 
 TEST_CASE("a write is not repeated if it may have happened", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("INCR k\r\n");
   client.db.fail_next(Refusal::kOutcomeUnknown);
   client.db.finish_disk_reads();
@@ -937,7 +937,7 @@ TEST_CASE("a write is not repeated if it may have happened", "[connection]") {
 TEST_CASE("the writes of a pipeline are repeated in their order when all were refused",
           "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SET a 1\r\nSET a 2\r\n");
   const auto proposed = client.db.proposed;
   client.db.fail_next(Refusal::kNotLeader);
@@ -958,7 +958,7 @@ TEST_CASE("the writes of a pipeline are repeated in their order when all were re
 
 TEST_CASE("a read does not overtake a write that was refused during a handover", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SET a 1\r\nGET a\r\n");
   client.db.fail_next(Refusal::kNotLeader);
   client.db.tick();
@@ -969,7 +969,7 @@ TEST_CASE("a read does not overtake a write that was refused during a handover",
 
 TEST_CASE("a write is not repeated if a later one may have been executed", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.send("SET a 1\r\nSET a 2\r\n");
   client.db.fail_next(Refusal::kNotLeader);
   GENERATE(false, true) ? client.db.fail_next(Refusal::kOutcomeUnknown) : client.db.apply_next({});
@@ -981,11 +981,9 @@ TEST_CASE("a write is not repeated if a later one may have been executed", "[con
 TEST_CASE("a read is not repeated for ever, nor for a client that can be redirected",
           "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
   client.db.has_lease = false;
-  const bool asks = GENERATE(false, true);
-  if (asks) client.send("CLUSTER SLOTS\r\n");
-  (void)client.got();
+  const bool is_redirected = GENERATE(false, true);
+  if (!is_redirected) client.use_forwarding();
   client.send("GET k\r\n");
   int failed = 0;
   for (; !client.db.reads.empty(); ++failed) {
@@ -995,20 +993,19 @@ TEST_CASE("a read is not repeated for ever, nor for a client that can be redirec
     client.db.finish_disk_reads();
     client.db.tick();
   }
-  CHECK((failed == 1) == asks);
+  CHECK((failed == 1) == is_redirected);
   CHECK_THAT(client.got(), StartsWith("-REFUSED "));
 }
 
 TEST_CASE("a node that stops refuses at once, and hangs up on clients that can't be redirected",
           "[connection]") {
   const std::string request = GENERATE("INCR k", "GET k", "MULTI\r\nINCR k\r\nEXEC");
-  const bool asks = GENERATE(false, true);
+  const bool is_redirected = GENERATE(false, true);
   Session session = Client::session_of(7);
+  session.wants_forwarding = !is_redirected;
   session.closes_on_unknown_outcome = true;
   Client client(session);
-  client.db.forwards_what_is_not_redirected = true;
   client.db.has_lease = false;
-  if (asks) client.send("CLUSTER SLOTS\r\n");
   client.send("PING\r\n");
   CHECK_THAT(client.got(), EndsWith("+PONG\r\n"));
   client.host.fixed_server.is_shutting_down = true;
@@ -1016,14 +1013,14 @@ TEST_CASE("a node that stops refuses at once, and hangs up on clients that can't
   client.send(request + "\r\n");
   client.db.finish_disk_reads();  // what was posted
   const std::string got = client.got();
-  CHECK((got.find("-REFUSED ") != std::string::npos) == asks);
-  CHECK(client.connection.is_closing() != asks);
+  CHECK((got.find("-REFUSED ") != std::string::npos) == is_redirected);
+  CHECK(client.connection.is_closing() != is_redirected);
   CHECK(client.connection.are_all_requests_answered());
 }
 
 TEST_CASE("a read that waits for a leader ends with its client", "[connection]") {
   Client client;
-  client.db.forwards_what_is_not_redirected = true;
+  client.use_forwarding();
   client.db.has_lease = false;
   client.send("WATCH k\r\n");
   client.host.fixed_server.access.should_wait_for_leader = true;

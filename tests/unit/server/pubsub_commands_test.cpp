@@ -288,13 +288,13 @@ TEST_CASE("for clients that can't be redirected, PUBSUB counts the subscribers o
           "[pubsub]") {
   Node node;
   Node other;
-  node.db.forwards_what_is_not_redirected = true;
   node.server.answer = [&](const std::string& question) {
     return pubsub_commands::handle_subscriber_count_rpc(other.server.subscriptions, question);
   };
   (void)node.client(1).send("SUBSCRIBE a b\r\nPSUBSCRIBE p*\r\n");
   (void)other.client(1).send("SUBSCRIBE a c\r\nPSUBSCRIBE p* q*\r\nSSUBSCRIBE s\r\n");
   Client& client = node.client(9);
+  (void)client.send("SESHAT.FORWARD\r\n");
   CHECK(client.send("PUBSUB NUMSUB a x c a\r\n") ==
         "*8\r\n$1\r\na\r\n:2\r\n$1\r\nx\r\n:0\r\n$1\r\nc\r\n:1\r\n$1\r\na\r\n:2\r\n");
   CHECK(client.send("PUBSUB CHANNELS\r\n") == "*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n");
@@ -302,18 +302,18 @@ TEST_CASE("for clients that can't be redirected, PUBSUB counts the subscribers o
   CHECK(client.send("PUBSUB NUMPAT\r\n") == ":2\r\n");
   CHECK(client.send("PUBSUB SHARDNUMSUB s\r\n") == "*2\r\n$1\r\ns\r\n:1\r\n");
   CHECK(client.send("CLUSTER MYID\r\nPUBSUB NUMSUB a\r\n").ends_with("*2\r\n$1\r\na\r\n:2\r\n"));
-  (void)client.send("CLUSTER SLOTS\r\n");  // this client adds up the counts itself
+  (void)client.send("RESET\r\n");  // a cluster client adds up the counts itself
   CHECK(client.send("PUBSUB NUMSUB a\r\n") == "*2\r\n$1\r\na\r\n:1\r\n");
   CHECK(node.server.questions.size() == 6);
 }
 
 TEST_CASE("an answer that is damaged or of another version changes no counts", "[pubsub]") {
   Node node;
-  node.db.forwards_what_is_not_redirected = true;
   const std::string text = GENERATE("", "x", "*2\r\n$1\r\na\r\n", "*1\r\n$1\r\na\r\n",
                                     "*2\r\n$1\r\na\r\n:-5\r\n", ":3\r\n");
   node.server.answer = [&](const std::string&) { return text; };
   (void)node.client(1).send("SUBSCRIBE a\r\n");
+  (void)node.client(9).send("SESHAT.FORWARD\r\n");
   CHECK(node.client(9).send("PUBSUB NUMSUB a\r\n") == "*2\r\n$1\r\na\r\n:1\r\n");
 }
 

@@ -24,7 +24,7 @@ spec:
   ingress:
     - ports: [{port: 7379}]
       from: [{podSelector: {matchLabels: {{ include "seshat.selector" $ | fromYaml | toJson }}}}]
-    - ports: [{port: 6379}, {port: 5432}, {port: 9090}]
+    - ports: [{port: 6379}, {port: 26379}, {port: 6479}, {port: 5432}, {port: 9090}]
       {{- if not .allowExternal }}
       from: [{podSelector: {matchLabels: {{ $release }}}}, {podSelector: {matchLabels: { {{ $name }}-client: "true"}}}]
       {{- end }}

@@ -82,6 +82,9 @@ spec:
               } > /tmp/users.acl
               export SESHAT_CLIENT_ACL_FILE=/tmp/users.acl
               {{- end }}
+              {{- /* Not in the file, because a pod of release 1.2 may still read that during an upgrade. */}}
+              export SESHAT_CLIENT_SENTINEL_PORT_OFFSET={{ dig "client.sentinel_port_offset" 20000 .Values.settings }}
+              export SESHAT_CLIENT_CLUSTER_PORT_OFFSET={{ dig "client.cluster_port_offset" 100 .Values.settings }}
               set -f
               case $POD_IPS in *:*) set -- $(sed -n 's/^\(.*addr\) = "0.0.0.0:\(.*\)"$/--\1=[::]:\2/p' /etc/seshat/seshat.toml) ;; esac
               name=$HOSTNAME.{{ include "seshat.domain" . }}
@@ -89,6 +92,8 @@ spec:
                 --advertise-addr $name:7379 --advertise-client-addr $name:6379 "$@"
           ports:
             - {name: redis, containerPort: 6379}
+            - {name: sentinel, containerPort: 26379}
+            - {name: cluster, containerPort: 6479}
             - {name: peers, containerPort: 7379}
             - {name: http, containerPort: 9090}
           # The Service needs a moment until it sends no more clients.

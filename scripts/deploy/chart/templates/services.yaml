@@ -36,7 +36,7 @@ spec:
     - {name: sql, port: 5432, appProtocol: tcp}
 {{- end }}
 ---
-# Gives each node a name. Nodes need the names before they are ready.
+# Gives each node a name. Nodes need the names before they are ready. Clients of Sentinel and Redis Cluster use them, too.
 apiVersion: v1
 kind: Service
 metadata:
@@ -48,5 +48,7 @@ spec:
   selector: {{- include "seshat.selector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379, appProtocol: tcp}
+    - {name: sentinel, port: 26379, appProtocol: tcp}
+    - {name: cluster, port: 6479, appProtocol: tcp}
     - {name: peers, port: 7379, appProtocol: tcp}
     - {name: http, port: 9090, appProtocol: tcp}

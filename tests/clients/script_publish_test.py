@@ -1,0 +1,77 @@
+"""PUBLISH in a script counts subscribers, and all replicas agree on the number (docs/scripts.md)."""
+
+import pytest
+from nodes import ask
+from resp import Connection, plain
+from waiting import eventually
+
+from .three_ports import started
+
+NAMED = "return redis.call(ARGV[1], ARGV[2], 'x')"
+COMPUTED = "return redis.call('PUBLISH', 'user:' .. ARGV[1], 'x')"
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with started(3, "--applications", "--shards=3") as running:
+        yield running
+
+
+@pytest.fixture
+def subscribe(nodes):
+    clients = []
+
+    def add(node, *command):
+        clients.append(Connection(node.port))
+        clients[-1].send(*command)
+        for _ in command[1:]:
+            clients[-1].read()
+
+    yield add
+    for client in clients:
+        client.close()
+    assert eventually(lambda: {ask(node.port, "EVAL", COMPUTED, 0, 1) for node in nodes} == {(":", 0)})
+
+
+def counts(nodes, script, *arguments):
+    return {plain(ask(node.port, "EVAL", script, 0, *arguments)) for node in nodes}
+
+
+@pytest.mark.parametrize("others", [0, 1000])
+def test_a_channel_among_the_arguments_gets_the_exact_count(nodes, subscribe, others):
+    if others:
+        subscribe(nodes[0], "SUBSCRIBE", *(f"other:{i}" for i in range(others)))
+    for node in nodes:
+        subscribe(node, "SUBSCRIBE", "news")
+    subscribe(nodes[1], "PSUBSCRIBE", "n*")
+    subscribe(nodes[2], "SSUBSCRIBE", "news")
+    assert counts(nodes, NAMED, "PUBLISH", "news", "news") == {4}
+    assert counts(nodes, NAMED, "PUBLISH", "nothing") == {1}
+    assert counts(nodes, NAMED, "PUBLISH", "quiet") == {0}
+    assert {plain(ask(node.port, "EVAL", NAMED, 1, "news", "SPUBLISH", "news")) for node in nodes} == {1}
+
+
+def test_a_computed_channel_is_exact_with_few_subscriptions_and_else_at_least_one(nodes, subscribe):
+    for node in nodes[:2]:
+        subscribe(node, "SUBSCRIBE", "user:1")
+    assert (counts(nodes, COMPUTED, 1), counts(nodes, COMPUTED, 2)) == ({2}, {0})
+    subscribe(nodes[0], "SUBSCRIBE", *(f"other:{i}" for i in range(1000)))
+    assert (counts(nodes, COMPUTED, 1), counts(nodes, COMPUTED, 2)) == ({1}, {1})
+
+
+def test_the_count_is_not_zero_if_patterns_or_arguments_are_too_many(nodes, subscribe):
+    subscribe(nodes[0], "SUBSCRIBE", "last", *(f"other:{i}" for i in range(100)))
+    assert counts(nodes, "return redis.call('PUBLISH', ARGV[#ARGV], 'x')", *range(500), "last") == {1}
+    subscribe(nodes[1], "PSUBSCRIBE", "z*", *(f"pattern:{i}:*" for i in range(200)))
+    assert counts(nodes, NAMED, "PUBLISH", "zebra") == {1}
+
+
+def test_all_replicas_store_the_same_count_also_in_a_transaction_over_shards(nodes, subscribe):
+    subscribe(nodes[0], "SUBSCRIBE", "news")
+    client = Connection(nodes[1].port)
+    client.call("MULTI")
+    for key in "abc":
+        client.call("EVAL", "return redis.call('INCRBY', KEYS[1], redis.call('PUBLISH', 'news', 'x'))", 1, key)
+    assert plain(client.call("EXEC")) == [1, 1, 1]
+    for node in nodes:
+        assert Connection(node.port).read_all([("READONLY",), *(("GET", key) for key in "abc")]) == b"+OK\r\n" + b"$1\r\n1\r\n" * 3
