@@ -85,6 +85,14 @@ def test_a_node_without_its_whole_blob_file_does_not_start(start_cluster, size, 
     assert ask(lead(node.start()).port, "MGET", *values)[1] == [("$", value) for value in values.values()]
 
 
+def test_a_node_without_a_table_names_the_file_and_the_page(start_cluster):
+    node, _ = stopped_with_files(start_cluster(1), IN_TABLE)
+    file = max(node.data.glob("rocksdb/*.sst"), key=os.path.getsize)
+    file.unlink()
+    assert node.start().process.wait(30) == 1
+    assert re.search(rf"{file.name}.*docs/recovery.md", node.log.read_text())
+
+
 def test_a_single_node_starts_with_zeros_in_place_of_a_lost_blob_file(start_cluster):
     """This is the way out that recovery.md gives."""
     node, _ = stopped_with_files(start_cluster(1))

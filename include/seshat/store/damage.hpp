@@ -27,6 +27,7 @@
 #include <utility>
 
 #include "seshat/base/result.hpp"
+#include "seshat/store/storage.hpp"
 
 namespace seshat {
 
@@ -38,6 +39,16 @@ using ReadErrorCallback = std::function<void(const rocksdb::Status&)>;
   if (!status.IsPathNotFound()) return status.IsCorruption();
   const std::string text = status.ToString();
   return text.find(".blob") != text.npos || text.find(".sst") != text.npos;
+}
+
+// Returns why RocksDB could not be opened, and after damage also what to do.
+[[nodiscard]] inline std::string describe_open_failure(const rocksdb::Status& status) {
+  std::string text = status.ToString();
+  if (!is_damage(status)) return text;
+  // RocksDB reports a missing table under the name that LevelDB would give it.
+  if (const std::size_t offset = text.find(".ldb"); offset != text.npos)
+    text.replace(offset, 4, ".sst");
+  return text + ". " + kDamageAdvice;
 }
 
 // Repeats reads that the disk has failed, as a network disk may for a moment.

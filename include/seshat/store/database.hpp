@@ -669,7 +669,7 @@ inline Result<void> StoreDatabase::open_rocksdb() {
                                  : rocksdb::DB::Open(open_options, path, *descriptors,
                                                      &unassigned_column_families_, db);
   });
-  if (!status.ok()) return unusable_data_dir_error(status.ToString());
+  if (!status.ok()) return unusable_data_dir_error(describe_open_failure(status));
   if (Result<void> assigned = assign_column_families(); !assigned) return assigned;
   // Check again that no synced data is missing, now that RocksDB has replayed its WAL.
   const std::uint64_t last_intact_sequence = db_->GetLatestSequenceNumber();

@@ -46,6 +46,7 @@
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/store/damage.hpp"
 #include "seshat/store/data_dir.hpp"
 #include "seshat/store/options.hpp"
 
@@ -137,7 +138,7 @@ inline rocksdb::WalFilter::WalProcessingOption WalGapDetector::LogRecordFound(
   const rocksdb::Status status = store_detail::open_db_into_unique_ptr(db, [&](auto* db_out) {
     return rocksdb::DB::OpenForReadOnly(check_options, path, column_families, &handles, db_out);
   });
-  if (!status.ok()) return Error{status.ToString()};
+  if (!status.ok()) return Error{describe_open_failure(status)};
   for (rocksdb::ColumnFamilyHandle* handle : handles) {
     db->DestroyColumnFamilyHandle(handle).PermitUncheckedError();
   }
