@@ -574,9 +574,7 @@ class SettingsReader {
     } else if (setting.type == SettingType::kDialOverrides && node.is_table()) {
       read_dial_overrides(setting, *node.as_table());
     } else if (const auto value = toml_scalar_to_value(node);
-               value &&
-               (is_old_value(setting, *value) ||
-                (setting.get != nullptr && value->index() == setting.get(Config{}).index()))) {
+               value && value->index() == setting.get(Config{}).index()) {
       assign_setting(setting, location, *value);
     } else {
       add_error(setting.path, location, value ? format_value(*value) : "",

@@ -139,6 +139,9 @@ def test_shards_serve_plain_clients_and_cluster_clients_at_once(sharded):
         replies = {node.cluster_port: plain(ask(node.cluster_port, "GET", key)) for node in sharded}
         master, = (port for port, reply in replies.items() if reply == "1")
         assert all(reply.endswith(f":{master}") for port, reply in replies.items() if port != master)
+    slot = plain(ask(master, "CLUSTER", "KEYSLOT", "c"))
+    assert plain(ask(master, "CLUSTER", "GETKEYSINSLOT", slot, 1)) == ["c"]
+    assert ask(master, "CLUSTER", "COUNTKEYSINSLOT", slot)[1] >= 1
     assert sum(plain(ask(node.cluster_port, "DBSIZE")) for node in sharded) == plain(ask(sharded[0].port, "DBSIZE"))
 
 

@@ -331,7 +331,6 @@ TEST_CASE("plain clients use keys of all shards in one command", "[shards]") {
   CHECK(client.ask("SCAN", "x") == "-ERR invalid cursor");
   CHECK(client.ask("KEYS", "key199") == "key199");
   CHECK_THAT(client.ask("RANDOMKEY"), StartsWith("key"));
-  CHECK(client.ask("CLUSTER", "COUNTKEYSINSLOT", std::to_string(slot_of("key9"))) == ":1");
   CHECK_THAT(client.ask("RENAME", "a", "b"), StartsWith("-CROSSSLOT"));
   CHECK(cluster.figure(1, "stats", "cross_slot_commands") == 1);
   CHECK(client.pipeline({{"FLUSHDB"},

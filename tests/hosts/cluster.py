@@ -44,9 +44,9 @@ class Node:
         self.server.kill()
         shutil.rmtree(self.data)
 
-    def client(self, timeout_s=30):
+    def client(self, timeout_s=30, port=6379):
         no_retry = Retry(NoBackoff(), 0)  # by default, redis-py 6 would hide a closed connection
-        return redis.Redis(self.host.ip, username="default", password=PASSWORD, socket_timeout=timeout_s, retry=no_retry)
+        return redis.Redis(self.host.ip, port, username="default", password=PASSWORD, socket_timeout=timeout_s, retry=no_retry)
 
     def seshat(self, *words):
         return self.host.run("env", f"SESHAT_CLIENT_REQUIREPASS={PASSWORD}", SESHAT, *words)

@@ -14,9 +14,8 @@ pytestmark = pytest.mark.waits
 
 
 def test_a_leader_whose_large_packets_are_lost_gives_way(network):
-    leader, follower, _ = leader_first(await_ready(start_three(network)))
-    cluster_client = leader.client()
-    cluster_client.execute_command("CLUSTER", "SLOTS")
+    leader, follower, _ = leader_first(await_ready(start_three(network, "--client.cluster_port_offset=100")))
+    cluster_client = leader.client(port=6479)
     cluster_client.set("small", 1)
     ip("link set eth0 gso_max_segs 1", inside=[leader.host.enter])
     ip(f"link set host{leader.host.number} mtu 1400")  # this end of the cable drops them in silence

@@ -1235,7 +1235,7 @@ TEST_CASE("the defaults that seshat.toml.example shows load without a word and a
   CHECK(example.config == seshat::load_config({}, {}).config);
 }
 
-TEST_CASE("every setting of a release still exists, and takes its default of that release") {
+TEST_CASE("every setting of a release is still accepted, with its default of that release") {
   const std::string text = read_example(
       GENERATE("tests/compat/1.0.0.toml", "tests/compat/1.1.0.toml", "tests/compat/1.2.0.toml"));
   CHECK(lines_of(load(text).problems).empty());
@@ -1246,8 +1246,7 @@ TEST_CASE("every setting of a release still exists, and takes its default of tha
     if (section.empty() || !line.starts_with("# ")) continue;
     const std::string path = section + "." + line.substr(2);
     CAPTURE(path);
-    CHECK(std::ranges::count(seshat::config::setting_definitions(), path,
-                             &SettingDefinition::path) == 1);
+    CHECK(seshat::config::find_current_or_old_setting(path) != nullptr);
   }
 }
 

@@ -73,12 +73,12 @@ struct SettingDefinition {
   SettingType type = SettingType::kText;
   std::int64_t min = 0;  // min and max are inclusive, and apply only to kInteger
   std::int64_t max = 0;
-  std::string_view unit = {};
-  std::span<const std::string_view> choices = {};  // the valid values of an enum setting
-  bool may_be_empty = false;                       // whether "" is valid and means "not set"
-  bool is_secret = false;                          // whether even CONFIG GET must hide the value
-  std::string_view help_text = {};                 // description for --help
-  std::string_view flag = {};  // a short flag in addition to --section.name; empty: none
+  std::string_view unit;
+  std::span<const std::string_view> choices;  // the valid values of an enum setting
+  bool may_be_empty = false;                  // whether "" is valid and means "not set"
+  bool is_secret = false;                     // whether even CONFIG GET must hide the value
+  std::string_view help_text;                 // description for --help
+  std::string_view flag;  // a short flag in addition to --section.name; empty: none
   Value (*get)(const Config&) = nullptr;
   void (*set)(Config&, const Value&) = nullptr;
 
@@ -328,8 +328,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
         "speed of sending a snapshot to one member; 0: no limit"),
     define_setting<&Config::Client::moved, kMovedReplyFormats>(
         "client.moved", "what MOVED contains: the address or the id of the leader"),
-    define_setting<&Config::Client::mode, kServerModes>(
-        "client.mode", "the kind of Redis server that clients find at client_addr"),
+    define_setting<&Config::Client::mode, kServerModes>("client.mode",
+                                                        "the kind of Redis server at client_addr"),
     define_integer<&Config::Client::cluster_port_offset>(
         "client.cluster_port_offset", 0, 65534, "",
         "the client port plus this is a Redis Cluster; 0: none"),

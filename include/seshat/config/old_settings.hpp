@@ -10,6 +10,8 @@
 
 #include <algorithm>
 #include <array>
+#include <span>
+#include <string>
 #include <string_view>
 
 #include "seshat/config/keys.hpp"
@@ -19,11 +21,19 @@ namespace seshat::config {
 inline constexpr Choices<3> kOldFollowerPolicies = {"redirect", "forward", "auto"};
 inline constexpr Choices<2> kOldRoles = {"auto", "raft"};
 
-// These settings have no field in Config.
-inline constexpr auto kOldSettings = std::to_array<SettingDefinition>({
-    {.path = "client.on_follower", .type = SettingType::kChoice, .choices = kOldFollowerPolicies},
-    {.path = "client.role", .type = SettingType::kChoice, .choices = kOldRoles},
-});
+// Defines a setting that has no field in Config, and so no function `set`.
+constexpr SettingDefinition define_old_choice(std::string_view path,
+                                              std::span<const std::string_view> choices) {
+  SettingDefinition setting;
+  setting.path = path;
+  setting.type = SettingType::kChoice;
+  setting.choices = choices;
+  setting.get = [](const Config& /*config*/) -> Value { return std::string(); };
+  return setting;
+}
+inline constexpr std::array kOldSettings = {
+    define_old_choice("client.on_follower", kOldFollowerPolicies),
+    define_old_choice("client.role", kOldRoles)};
 
 // Returns the current or old setting with this path, or null if there is none.
 [[nodiscard]] inline const SettingDefinition* find_current_or_old_setting(std::string_view path) {

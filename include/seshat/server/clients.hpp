@@ -511,9 +511,8 @@ inline void Clients::accept(ClientListener& listener, asio::error_code& error) {
   Tcp::socket socket = listener.accept(io_threads_.io_context_for(io_thread), error);
   if (!error) return add_client(std::move(socket), io_thread, listener.port);
   if (!ClientListener::is_out_of_descriptors_error(error)) return;
-  const std::string error_reply =
-      listener.port.uses_tls ? "" : "-" + std::string(kMaxClientsError) + "\r\n";
-  if (!listener.refuse_next_client(error_reply)) return;
+  const std::string error_reply = "-" + std::string(kMaxClientsError) + "\r\n";
+  if (!listener.refuse_next_client(listener.port.uses_tls ? "" : error_reply)) return;
   ++dependencies_.control.stats.connections_rejected;
   dependencies_.logger.warn("refused a client", {{"reason", error.message()}});
   error.clear();
@@ -728,8 +727,7 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
     if (found == clients_.end() || found->second->connection.is_closing()) continue;
     Connection& connection = found->second->connection;
     const Session& session = connection.session();
-    if (message.tls_filter && *message.tls_filter != session.port.uses_tls) continue;
-    if (message.skips_cluster_clients && !session.wants_forwarding) continue;
+    if (!session.is_in_audience_of(message)) continue;
     const resp::Protocol protocol = session.protocol;
     SharedText& encoded_message = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
     if (!encoded_message)

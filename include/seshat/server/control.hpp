@@ -105,6 +105,11 @@ struct Session {
   [[nodiscard]] bool is_standalone() const {
     return mode == ServerMode::kStandalone || mode == ServerMode::kReplicated;
   }
+  // Returns whether the client gets `message` if it has subscribed to it.
+  [[nodiscard]] bool is_in_audience_of(const PublishedMessage& message) const {
+    return message.tls_filter.value_or(port.uses_tls) == port.uses_tls &&
+           (wants_forwarding || !message.skips_cluster_clients);
+  }
   // Returns whether `command` must be queued until EXEC. After MULTI, this is true of most
   // commands.
   [[nodiscard]] bool should_queue(const Command& command) const {

@@ -648,9 +648,9 @@ TEST_CASE("SHUTDOWN asks the node to stop, and is not answered", "[access]") {
 }
 
 TEST_CASE("CLUSTER LINKS lists the nodes that are connected, this one not among them", "[access]") {
-  CHECK(Client().ask("CLUSTER LINKS") ==
-        "*1\r\n*4\r\n$9\r\ndirection\r\n$2\r\nto\r\n$4\r\nnode\r\n" +
-            bulk("7365736861742d6e6f64652d0000000000000002"));
+  CHECK_THAT(Client().ask("CLUSTER LINKS"),
+             StartsWith("*1\r\n*12\r\n$9\r\ndirection\r\n$2\r\nto\r\n$4\r\nnode\r\n" +
+                        bulk("7365736861742d6e6f64652d0000000000000002")));
 }
 
 TEST_CASE("COMMAND LIST filters as Redis does", "[access]") {

@@ -126,7 +126,7 @@ TEST_CASE("to a RESP2 client maps are flat and truth is a number", "[admin]") {
   CHECK(at(members.elements[0], "self").kind == resp::Kind::kInteger);
   const auto rows = ask(five_nodes(), "SESHAT.STATUS", resp::Protocol::kResp2);
   CHECK(rows.elements[0].kind == resp::Kind::kArray);
-  CHECK(rows.elements[0].elements.size() == 34);
+  CHECK(rows.elements[0].elements.size() == 36);
 }
 
 TEST_CASE("SESHAT.STATUS tells how a group does on a node", "[admin]") {

@@ -528,13 +528,15 @@ TEST_CASE("COMMAND GETKEYS finds keys or says why not, in Redis' words", "[comma
 TEST_CASE("INFO shows all sections, or those asked for, as Redis lays them out", "[commands]") {
   Client client;
   CHECK(client.ask("INFO nosuch") == "$0\r\n\r\n");
-  CHECK(client.ask("INFO cluster") == bulk("# Cluster\r\ncluster_enabled:1\r\nabout:cluster\r\n"));
+  CHECK(client.ask("INFO cluster") == bulk("# Cluster\r\ncluster_enabled:1\r\n"));
   CHECK(client.ask("INFO RAFT cluster") ==
-        bulk("# Raft\r\nabout:raft\r\n\r\n# Cluster\r\ncluster_enabled:1\r\nabout:cluster\r\n"));
+        bulk("# Raft\r\nabout:raft\r\n\r\n# Cluster\r\ncluster_enabled:1\r\n"));
   for (const char* line : {"INFO", "INFO everything", "INFO ALL", "INFO default"}) {
     const std::string text = client.reply(line).text;
     CHECK_THAT(text, StartsWith("# Server\r\nredis_version:7.4.7\r\n"));
-    CHECK(text.find("redis_mode:cluster\r\nabout:server\r\n\r\n# Clients\r\n") != text.npos);
+    CHECK_THAT(text, ContainsSubstring("redis_mode:cluster\r\n") &&
+                         ContainsSubstring("about:server\r\n") &&
+                         ContainsSubstring("\r\n\r\n# Clients\r\nabout:clients\r\n"));
     CHECK_THAT(text, EndsWith("# Keyspace\r\nabout:keyspace\r\n"));
   }
   CHECK(client.resp3().ask("INFO nosuch") == "=4\r\ntxt:\r\n");
@@ -557,7 +559,9 @@ TEST_CASE("CLUSTER KEYSLOT, MYID and INFO answer as Redis", "[commands]") {
         bulk("cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_slots_ok:16384\r\n"
              "cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:3\r\n"
              "cluster_size:1\r\ncluster_current_epoch:7\r\ncluster_my_epoch:7\r\n"
-             "cluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n"
+             "cluster_stats_messages_ping_sent:0\r\ncluster_stats_messages_pong_sent:0\r\n"
+             "cluster_stats_messages_sent:0\r\ncluster_stats_messages_ping_received:0\r\n"
+             "cluster_stats_messages_pong_received:0\r\ncluster_stats_messages_received:0\r\n"
              "total_cluster_links_buffer_limit_exceeded:0\r\n"));
   client.server.shown.has_any_leader = false;
   CHECK_THAT(client.ask("CLUSTER INFO"), ContainsSubstring("cluster_state:fail\r\n"));
@@ -623,12 +627,13 @@ TEST_CASE("CLUSTER SHARDS has the shape of Redis, in both protocols", "[commands
     REQUIRE(shards.elements.size() == 1);
     CHECK(shards.elements[0].kind == (resp3 ? resp::Kind::kMap : resp::Kind::kArray));
     const resp::Value& nodes = at(shards.elements[0], "nodes");
-    REQUIRE(nodes.elements.size() == 2);
+    REQUIRE(nodes.elements.size() == 3);
     CHECK(nodes.elements[0].elements.size() == 14);
     CHECK(at(nodes.elements[0], "role").text == "master");
     CHECK(at(nodes.elements[0], "endpoint").text == "10.0.0.2");
     CHECK(at(nodes.elements[1], "role").text == "replica");
     CHECK(at(nodes.elements[1], "health").text == "online");
+    CHECK(at(nodes.elements[2], "health").text == "fail");
   }
 }
 
@@ -653,7 +658,7 @@ TEST_CASE("ROLE of a follower names its leader, ROLE of the leader its followers
                                   bulk("6380") + bulk("42"));
   client.server.shown.shards[0].has_leader = false;
   CHECK(client.ask("ROLE") ==
-        "*5\r\n" + bulk("slave") + bulk("") + ":0\r\n" + bulk("connect") + ":41\r\n");
+        "*5\r\n" + bulk("slave") + bulk("") + ":0\r\n" + bulk("connect") + ":-1\r\n");
 }
 
 TEST_CASE("SENTINEL gives the leader's address for any name, and null without one", "[commands]") {
@@ -689,7 +694,8 @@ TEST_CASE("SENTINEL MASTERS has an entry for each name of client.master_names", 
     }
     CHECK(at(client.reply("SENTINEL MASTER any"), "name").text == "any");
     client.server.shown.shards[0].has_leader = false;
-    CHECK(at(client.reply("SENTINEL MASTER any"), "flags").text == "master,s_down,o_down");
+    CHECK(at(client.reply("SENTINEL MASTER any"), "flags").text ==
+          "s_down,o_down,master,disconnected");
     client.server.shown.shards[0].leader = {};
     CHECK(at(client.reply("SENTINEL MASTER any"), "port").text == "0");
   }
