@@ -1,5 +1,8 @@
 """What a pipeline orders, and what it costs in log entries and syncs."""
 
+import hashlib
+import os
+
 import pytest
 from resp import Connection
 
@@ -62,6 +65,18 @@ def test_scripts_that_do_not_write_share_syncs(cluster, client, connect, command
     before = info(cluster.leader())["store_syncs"]
     client.pipeline(commands * 1000)
     assert info(cluster.leader())["store_syncs"] - before < 1000 / 4
+
+
+@pytest.mark.parametrize("is_loaded_later", [False, True])
+def test_a_reading_script_needs_an_entry_only_to_be_stored(cluster, client, is_loaded_later):
+    script = f"return redis.call(ARGV[1], KEYS[1]) -- {os.urandom(8).hex()}"
+    call = ("EVALSHA", hashlib.sha1(script.encode()).hexdigest()) if is_loaded_later else ("EVAL", script)
+    client.call(*call, 1, "absent", "GET")
+    if is_loaded_later:
+        client("SCRIPT", "LOAD", script)
+    before = last_index(cluster.leader())
+    assert [client(*call, 1, "absent", "GET") for _ in range(100)] == [None] * 100
+    assert last_index(cluster.leader()) - before < 10
 
 
 def test_a_function_that_its_own_client_replaces_may_write(client):

@@ -628,6 +628,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const script::ScriptCall&
   if (has_drawn && !is_read_only && host.stop_reason() != Lookup::kFailed &&
       !is_proven_read_only(script.body, commands_for_scripts(call.cluster_version))) {
     reply.cut_back(reply_size_before_script);
+    call.scratch.has_script_drawn = true;
     return Lookup::kAbsent;
   }
   if (host.stop_reason() != Lookup::kFound) return host.stop_reason();

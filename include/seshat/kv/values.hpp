@@ -47,6 +47,7 @@ struct ReadScratch {
   std::uint64_t misses = 0;
   std::uint64_t read_bytes = 0;     // size of the values that were read
   bool is_budget_exceeded = false;  // the command exceeded its Budget, so its reply is invalid
+  bool has_script_drawn = false;    // a script needs a log entry because of a random number or TIME
 };
 
 // Reads the value of a key, even if it has expired. `storage_number` identifies the database.

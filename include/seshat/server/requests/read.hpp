@@ -55,6 +55,8 @@ namespace seshat {
 
 // The reply of a script or transaction that was tried as a read, but needs a log entry.
 inline constexpr std::string_view kNeedsLogEntryReply = "-NEEDSLOG\r\n";
+// The same, if the script has drawn a random number or read TIME. Nodes of 1.2 do not know it.
+inline constexpr std::string_view kHasDrawnReply = "-NEEDSLOG drawn\r\n";
 inline constexpr std::string_view kStorageFailureReply = "-ERR storage failure\r\n";
 
 // The parts of a read that only a ReadRequest needs.
@@ -101,6 +103,7 @@ class ReadExecutor {
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
   // Returns the seed for all attempts of one read, so that they look like one run.
+  [[nodiscard]] bool has_last_script_drawn() const { return scratch_.has_script_drawn; }
   [[nodiscard]] std::uint64_t take_random_seed() { return splitmix64(random_state_); }
 
   // Returns whether the client may WATCH `new_key_count` more keys,
@@ -248,6 +251,10 @@ class ReadRequest : public Request {
   };
 
   [[nodiscard]] bool is_watch_command() const { return command->kind == CommandKind::kWatch; }
+  [[nodiscard]] std::string_view reply_after_draw() const {
+    return requests.host.store().cluster_version() >= ClusterVersion::k2_0 ? kHasDrawnReply
+                                                                           : kNeedsLogEntryReply;
+  }
   // What a thread needs for a disk read besides the request, and what it has found out.
   struct DiskRead {
     DiskReadKind kind;
@@ -260,6 +267,7 @@ class ReadRequest : public Request {
     Lookup lookup = Lookup::kFound;
     std::uint64_t hits = 0;
     std::uint64_t misses = 0;
+    bool has_script_drawn = false;
     std::string call_report = {};  // the commands that a script has called
   };
   void read_from_disk(DiskReadKind read_kind);
@@ -432,7 +440,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   const LazyExpiryCheckTimes expiry_times{host.store(), route.group, requests_.session.read_only,
                                           has_shard_clock_advanced};
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
-  scratch_.is_budget_exceeded = false;
+  scratch_.is_budget_exceeded = scratch_.has_script_drawn = false;
   std::unique_lock lock = lock_shard(route.group);
   const std::uint32_t storage_number = storage_numbers_->storage_number(route.database);
   const ShardAccessState& access_state = *published_access_state_->current();
@@ -561,7 +569,7 @@ inline void ReadRequest::on_read_allowed() {
     case Lookup::kExpiryPending:
       return propose_entry_and_retry();
     case Lookup::kAbsent:
-      reply = kNeedsLogEntryReply;
+      reply = read_executor_.has_last_script_drawn() ? reply_after_draw() : kNeedsLogEntryReply;
       break;
     case Lookup::kFailed:
       reply = kStorageFailureReply;
@@ -774,6 +782,7 @@ inline void ReadRequest::read_view(const ShardView& view, DiskRead& read) {
   if (read.lookup == Lookup::kExpiryPending) return;
   if (read.lookup == Lookup::kAbsent) {
     reply = kNeedsLogEntryReply;
+    read.has_script_drawn = scratch.has_script_drawn;
   } else if (read.lookup != Lookup::kFound && budgeted_rows.is_over_budget()) {
     reply_writer.error(kv::kReadTooLargeError);
   } else if (read.lookup != Lookup::kFound) {
@@ -803,6 +812,7 @@ inline void ReadRequest::on_disk_read_done(const DiskRead& read) {
   requests.host.control().stats.keyspace_misses += read.misses;
   record_script_calls(requests.host.control(), read.call_report);
   if (script_tracking_epoch) script_call_report_ = read.call_report;
+  if (read.has_script_drawn) reply = reply_after_draw();
   finish_or_block();
 }
 

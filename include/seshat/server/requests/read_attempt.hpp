@@ -31,18 +31,13 @@ class ReadAttempt final : public ReadRequest {
   }
   void on_failed(Refusal refusal) override {
     if (refusal == Refusal::kTimeout) return refuse(refusal);
-    has_met_trouble_ = true;
     reply = kNeedsLogEntryReply;
     requests.finish(*this);
   }
   void on_finish() override {
-    if (reply == kNeedsLogEntryReply) script_tracking_epoch.reset();
+    if (reply == kNeedsLogEntryReply || reply == kHasDrawnReply) script_tracking_epoch.reset();
     ReadRequest::on_finish();
   }
-  [[nodiscard]] bool has_met_trouble() const { return has_met_trouble_; }
-
- private:
-  bool has_met_trouble_ = false;
 };
 
 // The attempt of a transaction over several shards. As for MGET (multi_shard.hpp), each shard first

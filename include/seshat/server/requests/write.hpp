@@ -325,14 +325,14 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
       return requests.finish(*this);
     }
     const Outcome outcome{Outcome::Kind::kReply, 0, std::move(attempt_reply)};
-    if (outcome.reply == kNeedsLogEntryReply ||
+    has_script_drawn_ = outcome.reply == kHasDrawnReply;
+    if (outcome.reply == kNeedsLogEntryReply || has_script_drawn_ ||
         outcome.reply.size() > requests.host.limits().max_transaction_size_bytes ||
         !is_valid_outcome(outcome)) {
       // After a pause, a later write has run. A log entry would only have met the same limit.
       if (attempt != nullptr && attempt->has_reached_pause())
         return on_done({.kind = Outcome::Kind::kLimitExceeded, .detail = Outcome::kReplyTooLarge});
       read_executor_ = nullptr;
-      has_script_asked_for_log_ = attempt != nullptr && !attempt->has_met_trouble();
       return restart();
     }
     script_tracking_epoch.reset();  // the attempt has tracked the keys
@@ -342,7 +342,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (script_id_ == 0) return;
     ScriptHistory& history = requests.host.control().script_history;
     history.record(script_id_, has_written);
-    if (has_script_asked_for_log_ && !has_written) history.record_draw(script_id_);
+    if (has_script_drawn_ && !has_written) history.record_draw(script_id_);
   }
 
   // ---- Refusals
@@ -384,7 +384,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
   const bool may_be_slow_;
   ReadExecutor* read_executor_ = nullptr;  // set while the request is expected to only read
   std::size_t script_id_ = 0;
-  bool has_script_asked_for_log_ = false;  // in its run as a read
+  bool has_script_drawn_ = false;  // in its run as a read
   // Set for a slow write: the index of its first attempt, or the commit index when it arrived.
   std::optional<Index> slow_attempt_index_;
   const ReadAttempt* read_attempt_ = nullptr;  // set while it runs
