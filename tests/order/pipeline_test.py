@@ -57,7 +57,7 @@ def test_writes_between_reads_share_syncs(cluster, client):
 POLL_SCRIPT = "if redis.call('ZCOUNT', KEYS[1], 0, redis.call('TIME')[1]) > 0 then redis.call('ZPOPMIN', KEYS[1]) end"
 
 
-@pytest.mark.parametrize("commands", [[("EVAL", POLL_SCRIPT, 1, "jobs")], [("INCR", "calls"), ("FCALL", "get", 1, "calls")]], ids=["poll", "function"])
+@pytest.mark.parametrize("commands", [[("EVAL", POLL_SCRIPT, 1, "jobs")], [("INCR", "calls"), ("FCALL_RO", "get", 1, "calls")]], ids=["poll", "function"])
 def test_scripts_that_do_not_write_share_syncs(cluster, client, connect, commands):
     connect(cluster.leader())("FUNCTION", "LOAD", "REPLACE", "#!lua name=reads\nredis.register_function{function_name='get', flags={'no-writes'},"
            " callback=function(keys) return redis.call('GET', keys[1]) end}")  # fmt: skip
@@ -79,15 +79,16 @@ def test_a_reading_script_needs_an_entry_only_to_be_stored(cluster, client, is_l
     assert last_index(cluster.leader()) - before < 10
 
 
-def test_a_function_that_its_own_client_replaces_may_write(client):
+def test_a_function_that_was_replaced_may_write(cluster, client, connect):
     library = "#!lua name=changing\nredis.register_function{function_name='f', flags={%s}, callback=function(keys) return redis.call('%s', keys[1]) end}"
     client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
     replies = client.pipeline([("SET", "n", 7), ("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR")), ("FCALL", "f", 1, "n"), ("INCR", "n")])
     assert replies[2:] == [8, 9]
-    for _ in range(100):
-        client("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
+    other = connect(cluster.leader())
+    for replacer in [client, other] * 50:
+        replacer("FUNCTION", "LOAD", "REPLACE", library % ("'no-writes'", "STRLEN"))
         client.pipeline([("FCALL", "f", 1, "n")] * 20)  # The node learns that it only reads.
-        client("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR"))
+        replacer("FUNCTION", "LOAD", "REPLACE", library % ("", "INCR"))
         assert client.pipeline([("SET", "n", 7), ("FCALL", "f", 1, "n"), ("INCR", "n")])[1:] == [8, 9]
 
 

@@ -26,7 +26,6 @@
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/script_source.hpp"
-#include "seshat/kv/function_store.hpp"
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/kv/script_store.hpp"
 #include "seshat/kv/transaction.hpp"
@@ -300,13 +299,12 @@ class TransactionExecutor {
   }
 
  private:
-  // Runs EVAL, EVALSHA or FCALL as its read-only variant, which can be deferred (deferred_reads.hpp).
-  // Returns false unless the script is stored and can't write.
+  // Runs EVAL or EVALSHA as its read-only variant, which can be deferred (deferred_reads.hpp).
+  // Returns false unless the script is stored and can't write. A function can't be judged so,
+  // because another client may have replaced it.
   [[nodiscard]] bool try_run_as_read_only(const Command& command, Args args, const Route& route) {
     const OrderedMap& rows = requests_.host.store().cached_rows(route.group);
-    if (!(command.name == "fcall" ? is_read_only_function(rows, args[1])
-                                  : is_read_only_script(rows, command, args[1])))
-      return false;
+    if (!is_read_only_script(rows, command, args[1])) return false;
     const std::string read_only_name = std::string(command.name) + "_ro";
     std::vector<std::string_view> read_only_args(args.begin(), args.end());
     read_only_args[0] = read_only_name;
@@ -326,13 +324,6 @@ class TransactionExecutor {
            source.size() <= kMaxCheckedBytes &&
            script_commands::is_proven_read_only(
                source, script_commands::commands_for_scripts(ClusterVersion::kNewest));
-  }
-  // The local rows may lag. So if another client has just replaced the function by one that
-  // writes, the call fails without an effect.
-  [[nodiscard]] bool is_read_only_function(const OrderedMap& rows, std::string_view name) const {
-    FoundFunction function;
-    return !has_changed_functions_ && find_function(rows, name, function) == Lookup::kFound &&
-           function.is_read_only();
   }
   // Returns an error if the user lacks permission for a queued command. Otherwise returns an empty
   // string. The permissions may have changed since the commands were queued.
@@ -368,8 +359,6 @@ class TransactionExecutor {
       if (!command->accesses_keys()) continue;
       commands.push_back({database, &queued_args});
       has_scripts = has_scripts || command->has_flag(kScripting);
-      if (command->is_write() && command->name.starts_with("function"))
-        has_changed_functions_ = true;
     }
     Operation operation;
     operation.type = has_scripts ? OperationType::kScripts : OperationType::kTransaction;
@@ -406,7 +395,6 @@ class TransactionExecutor {
 
   InFlightRequests& requests_;
   ReadExecutor& read_executor_;
-  bool has_changed_functions_ = false;
 };
 
 }  // namespace seshat
