@@ -54,9 +54,11 @@ struct Limits {
   std::uint32_t database_count = kStandardDatabaseCount;
   std::uint64_t max_memory_bytes = 0;       // memory limit of scripts that run as reads; 0: 256 MB
   std::uint64_t retry_timeout_ms = 30'000;  // how long to retry if keys are locked or moving
-  // The CPU limit of a read or read-only script, in steps. A step is about the work of one Lua
-  // instruction.
+  // The CPU limit of a read, and of a read-only script between two commands. A step is about the
+  // work of one Lua instruction.
   std::uint64_t max_steps_per_read = kMinReadStepLimit;
+  // The limit of an EVAL or EVALSHA that runs as a read, because it can't write.
+  std::uint64_t max_steps_in_place_of_write = kMinReadStepLimit;
   bool has_strict_pipeline_order = false;  // see client.pipeline_order
 
   [[nodiscard]] std::uint32_t extra_database_count() const {

@@ -19,6 +19,15 @@ def script_kill(client):
     return client.call("SCRIPT", "KILL")[1].split()[0].decode()
 
 
+def test_a_reading_script_has_the_same_steps_behind_a_write(start_cluster, connect):
+    client = connect(start_cluster(1).leader())
+    client("CONFIG", "SET", "max-steps-per-write", 400_000_000)
+    script = client("SCRIPT", "LOAD", "for i = 1, 10 do redis.call('GET', KEYS[1]) for j = 1, 30000000 do end end return 1")
+    assert client.pipeline([("SET", "k", 1), ("EVALSHA", script, 1, "k"), ("SET", "k", 2)])[1] == 1
+    # Nothing can cancel a read, so a read-only script keeps its lower limit.
+    assert client.call("EVALSHA_RO", script, 1, "k")[0] == "-"
+
+
 def test_a_write_beyond_the_first_budget_runs_once_and_keeps_its_place(start_cluster, connect):
     client, slow = connect(start_cluster(1).leader()), ("EVAL", SLOW_APPEND, 2, "list", "large", "slow")
     client("SET", "large", LARGE_VALUE)

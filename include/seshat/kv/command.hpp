@@ -100,6 +100,7 @@ struct ReadCall {
   // The work limit for a script, in Lua instructions. The limit does not apply on a thread that
   // must return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
+  std::uint64_t max_steps_between_commands = Budget::kUnlimited;
   bool is_in_transaction_or_script = false;
 
   // Release 1.2 looks up some keys a second time, to notice a concurrent write. That is needless

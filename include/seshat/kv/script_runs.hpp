@@ -512,7 +512,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
   ReadPathScriptHost(const ReadCall& read_call, const BudgetedMap& map, bool is_read_only)
       : BudgetedScriptHost(map, read_call.permissions, read_call.call_recorder,
-                           read_call.cluster_version),
+                           read_call.cluster_version, read_call.max_steps_between_commands),
         read_call_(read_call),
         budgeted_map_(map),
         is_read_only_(is_read_only),
@@ -618,6 +618,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const script::ScriptCall&
   const BudgetedMap budgeted_map(
       call.rows, static_cast<std::uint64_t>(limits.max_steps) * kWorkPerLuaInstruction);
   ReadPathScriptHost host(call, budgeted_map, is_read_only);
+  limits.max_steps = host.steps_left();
   limits.max_reply_bytes = call.budget.max_memory_bytes;
   if (call.max_memory_bytes != 0) limits.max_memory_bytes = call.max_memory_bytes;
   limits.random_seed = static_cast<std::uint32_t>(call.random_seed);

@@ -281,6 +281,8 @@ using ClientPtr = std::shared_ptr<Client>;
   limits.max_memory_bytes =
       max_memory_per_write_bytes(config.storage.memory_mb, config.limits.max_memory_per_write_mb);
   limits.max_steps_per_read = std::max(kMinReadStepLimit, config.limits.max_steps_per_write / 4);
+  limits.max_steps_in_place_of_write =
+      std::max(kMinReadStepLimit, config.limits.max_steps_per_write);
   limits.has_strict_pipeline_order = config.client.pipeline_order == Config::PipelineOrder::kStrict;
   limits.retry_timeout_ms = config.limits.request_timeout_secs * 1000;
   limits.database_count =

@@ -81,7 +81,8 @@ class ReadExecutor {
         random_state_(requests.host.control().unix_time_us() ^ requests.session.id << 40) {}
 
   // Executes a read command: at once if possible, and otherwise as a queued ReadRequest.
-  void run(const Command& command, Args args, const Route& route);
+  // `replaces_write` says that the client has sent this script as a write, with the steps of one.
+  void run(const Command& command, Args args, const Route& route, bool replaces_write = false);
   // Executes a read from memory, and returns kFound if `reply` is complete. A large read returns
   // kNotInMemory, because running it on the event loop would delay heartbeats.
   // kAbsent means that it needs a log entry.
@@ -211,6 +212,7 @@ class ReadRequest : public Request {
 
   // A script's ACL rules, from when it arrived. The session may get another user before it runs.
   std::string acl_rules;
+  bool replaces_write = false;  // see ReadExecutor::run()
 
  protected:
   // Continues a deferred read, or one that has only waited for an earlier read. Returns false if it
@@ -272,6 +274,9 @@ class ReadRequest : public Request {
   };
   void read_from_disk(DiskReadKind read_kind);
   [[nodiscard]] Budget disk_read_budget(DiskReadKind read_kind) const;
+  [[nodiscard]] std::uint64_t max_steps(const kv::Limits& limits) const {
+    return replaces_write ? limits.max_steps_in_place_of_write : limits.max_steps_per_read;
+  }
   // These two run on the thread of the disk read.
   [[nodiscard]] bool may_read_in(const ShardAccessState& access_state) const;
   void read_view(const ShardView& view, DiskRead& read);
@@ -371,7 +376,8 @@ class ReadRequest : public Request {
 
 // ---- ReadExecutor -------------------------------------------------------------------------------
 
-inline void ReadExecutor::run(const Command& command, Args args, const Route& route) {
+inline void ReadExecutor::run(const Command& command, Args args, const Route& route,
+                              bool replaces_write) {
   ConnectionHost& host = requests_.host;
   const bool is_watch = command.kind == CommandKind::kWatch;
   const std::optional<std::uint64_t> block_timeout_ms =
@@ -397,6 +403,7 @@ inline void ReadExecutor::run(const Command& command, Args args, const Route& ro
                              ? *blocking_read
                              : requests_.add<ReadRequest>(&command, args_bytes, value_count, *this);
   request.route = route;
+  request.replaces_write = replaces_write;
   if (command.has_flag(kScripting)) request.acl_rules = requests_.acl_rules_text();
   request.script_tracking_epoch = requests_.script_tracking_epoch(command);
   request.args.assign(args.begin(), args.end());
@@ -697,9 +704,8 @@ inline void ReadRequest::restart() {
 inline Budget ReadRequest::disk_read_budget(DiskReadKind read_kind) const {
   const std::uint64_t max_reply_bytes = requests.host.max_reply_bytes();
   if (read_kind != DiskReadKind::kFewLookups)
-    return {max_reply_bytes,
-            std::max(read_detail::kMaxThreadPoolReadBytes,
-                     requests.host.limits().max_steps_per_read * kWorkPerLuaInstruction)};
+    return {max_reply_bytes, std::max(read_detail::kMaxThreadPoolReadBytes,
+                                      max_steps(requests.host.limits()) * kWorkPerLuaInstruction)};
   const std::uint64_t max_small_read_bytes =
       read_detail::kMaxEventLoopReadBytes + requests.host.limits().max_value_size_bytes;
   return {std::min(max_reply_bytes, max_small_read_bytes), max_small_read_bytes, true};
@@ -770,8 +776,8 @@ inline void ReadRequest::read_view(const ShardView& view, DiskRead& read) {
   call.permissions = acl_rules;
   call.scope = route.scope;
   call.max_memory_bytes = read.limits.max_memory_bytes;
-  call.max_steps =
-      command->is_write() ? Operation::kDefaultMaxSteps : read.limits.max_steps_per_read;
+  call.max_steps = command->is_write() ? Operation::kDefaultMaxSteps : max_steps(read.limits);
+  call.max_steps_between_commands = read.limits.max_steps_per_read;
   call.unowned_keys = &view.access_state->ownership->unowned_keys;
   resp::Writer reply_writer = writer();
   read.lookup = command->read(call, reply_writer);

@@ -308,7 +308,7 @@ class TransactionExecutor {
     const std::string read_only_name = std::string(command.name) + "_ro";
     std::vector<std::string_view> read_only_args(args.begin(), args.end());
     read_only_args[0] = read_only_name;
-    read_executor_.run(*kv::find(read_only_args), read_only_args, route);
+    read_executor_.run(*kv::find(read_only_args), read_only_args, route, /*replaces_write=*/true);
     return true;
   }
   [[nodiscard]] static bool is_read_only_script(const OrderedMap& rows, const Command& command,
