@@ -188,6 +188,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored_raft_state);
   // Advances the group's timers. Gives up its leadership if this node holds the group back.
   void tick_replica(Replica& replica);
+  [[nodiscard]] std::string_view reason_to_hand_over(const raft::Raft& raft);
   // Applies leader preferences, and deletes local replicas that were reassigned to other nodes.
   void tick_placement();
   // Finds the shards whose local replica or remote leader has changed, and notifies this node's
@@ -469,6 +470,7 @@ inline Node::~Node() {
 
 inline void Node::tick() {
   if (lifecycle_.fatal_error) return;
+  lifecycle_.is_damaged = inbox_.is_damaged();
   groups_.extend_timeouts_after_large_apply();
   groups_.probe_disk_if_stalled(cluster_member_.is_reading_metadata());
   for (const auto& [id, replica] : groups_.replicas()) tick_replica(*replica);
@@ -508,14 +510,11 @@ inline void Node::tick_replica(Replica& replica) {
         "network and its MTU",
         {{"group", id}});
     replica.step_down();
-  } else if ((raft.disk_is_slow() || leader_progress_.is_unreachable_for_data(raft)) &&
-             !replica.is_transferring_leadership()) {
+  } else if (const std::string_view reason = reason_to_hand_over(raft);
+             !reason.empty() && !replica.is_transferring_leadership()) {
     const NodeId successor = leader_progress_.healthy_successor(replica);
     if (successor == NodeId{}) return;
-    logger_.warn(raft.disk_is_slow()
-                     ? "hands over its leadership, because its disk is much slower than the others"
-                     : "hands over its leadership, because the data of the others does not reach "
-                       "it: check the network and its MTU",
+    logger_.warn("hands over its leadership, because " + std::string(reason),
                  {{"group", id}, {"to", successor}});
     replica.request_leadership_transfer(successor);
   } else {
@@ -523,6 +522,14 @@ inline void Node::tick_replica(Replica& replica) {
   }
   leadership_cooldown_end_ms_ = clock_.now_ms() + kLeaderCooldownMs;
   is_status_dirty_ = true;
+}
+
+// Returns why another node would lead better, or "".
+inline std::string_view Node::reason_to_hand_over(const raft::Raft& raft) {
+  if (raft.is_leader() && lifecycle_.is_damaged) return "some of its data is damaged";
+  if (raft.disk_is_slow()) return "its disk is much slower than the others";
+  if (!leader_progress_.is_unreachable_for_data(raft)) return {};
+  return "the data of the others does not reach it: check the network and its MTU";
 }
 
 inline void Node::refresh_placement() {
@@ -592,7 +599,7 @@ inline void Node::send_status() {
   NodeStatus status = node_info::node_status_of(status_view_.components());
   status.max_memory_per_write_bytes = write_limits_.local_memory_limit_bytes();
   status.is_stopping = lifecycle_.is_stopping;
-  status.is_damaged = inbox_.is_damaged();
+  status.is_damaged = lifecycle_.is_damaged;
   status.leader_priority = static_cast<std::uint32_t>(config_.node.leader_priority);
   status.move = move_runner_.outgoing_move_report();
   status.disk_bytes_for_moves = move_runner_.local_usable_disk_bytes();

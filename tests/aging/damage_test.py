@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from backups import client, done
 from nodes import SESHAT, Process, ask, await_writer
+from ports import free_port
 from waiting import eventually
 
 from .small_disks_test import is_ready, page
@@ -114,8 +115,8 @@ def test_a_replica_with_damage_gives_way_whoever_finds_it(start_cluster, reader)
     assert ask(cluster.await_writer().port, "GET", "k150") == ("$", values["k150"])
 
 
-def test_a_replica_with_damage_stays_while_its_group_needs_it(start_cluster):
-    cluster = start_cluster(3)
+def test_a_replica_with_damage_stays_while_its_group_needs_it_but_does_not_lead(start_cluster):
+    cluster = start_cluster(3, "--client.mode=standalone")
     node, values = stopped_with_files(cluster)
     flip_a_bit(node, values["k150"])
     lead(node.start())
@@ -125,9 +126,37 @@ def test_a_replica_with_damage_stays_while_its_group_needs_it(start_cluster):
     assert eventually(lambda: "peer is down" in node.log.read_text()[log_size:])
     assert ask(node.port, "GET", "k150") == ("-", b"ERR storage failure")
     assert eventually(lambda: "this node stops if the others can go on" in node.log.read_text())
+    assert eventually(lambda: ask(node.port, "GET", "k150") == ("$", values["k150"])), "the other node leads, and reads it"
     assert ask(node.port, "SET", "key", 1) == ("+", b"OK")
     lost.start()
     assert node.process.wait(30) == 1
+
+
+def test_a_replica_with_damage_stays_while_the_others_do_not_reach_each_other(start_cluster):
+    cluster = start_cluster(3, "--client.mode=standalone")
+    node, values = stopped_with_files(cluster)
+    flip_a_bit(node, values["k150"])
+    for own, other in (2, 3), (3, 2):
+        cluster.nodes[own].stop(signal.SIGTERM)
+        cluster.nodes[own].command.append(f"--cluster.dial={other}=127.0.0.1:{free_port()}")
+        cluster.nodes[own].start()
+    assert ask(lead(node.start()).port, "GET", "k150") == ("-", b"ERR storage failure")
+    with pytest.raises(subprocess.TimeoutExpired):  # Nothing shows that a node has decided to stay.
+        node.process.wait(6)
+    assert ask(cluster.await_writer().port, "SET", "key", 1) == ("+", b"OK")
+
+
+def test_a_single_node_whose_damaged_key_was_deleted_can_get_peers(start_cluster):
+    cluster = start_cluster(1)
+    node, values = stopped_with_files(cluster)
+    flip_a_bit(node, values["k150"])
+    assert ask(lead(node.start()).port, "GET", "k150") == ("-", b"ERR storage failure")
+    assert ask(node.port, "DEL", "k150") == (":", 1)
+    for number in 2, 3:
+        cluster.join(number)
+    assert eventually(lambda: node.seshat("members").stdout.count(" active ") == 3, 60, 0.1)
+    with pytest.raises(subprocess.TimeoutExpired):
+        node.process.wait(5)
 
 
 def test_two_damaged_replicas_do_not_leave_the_group_to_each_other(start_cluster):

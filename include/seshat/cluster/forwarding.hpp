@@ -544,9 +544,11 @@ inline void RequestForwarder::complete_sent_request(SentRequest& request, Forwar
   }
   const Index last_applied = raft_of(request.group).last_applied();
   const bool is_paused = last_applied < reply.index && host_.is_replication_paused(request.group);
-  const bool is_busy = is_paused || last_applied < reply.slow_entry_index;
+  const bool prefers_leader = is_paused || last_applied < reply.slow_entry_index ||
+                              host_.is_damaged() ||
+                              (last_applied < reply.index && raft_of(request.group).disk_stalled());
   for (Waiter* read_waiter : request.read_waiters) {
-    if (is_busy && read_waiter->try_read_on_leader()) continue;
+    if (prefers_leader && read_waiter->try_read_on_leader()) continue;
     if (is_paused) {
       read_waiter->on_failed(Refusal::kPaused);
     } else {

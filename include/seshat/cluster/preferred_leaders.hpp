@@ -239,7 +239,8 @@ class PreferredLeaderEnforcer {
     const auto peer = std::ranges::find(peers, transfer.preferred_node, &raft::PeerStatus::id);
     if (peer == peers.end() || !peer->reachable || peer->needs_snapshot) return false;
     const std::optional<NodeStatus> status = lookup_node_status_(transfer.preferred_node);
-    if (!status || status->is_stopping || status->disk_low || status->is_partially_partitioned)
+    if (!status || status->is_stopping || status->disk_low || status->is_partially_partitioned ||
+        status->is_damaged)
       return false;
     if (status->disk_has_stalled && !transfer.skips_waiting_period) return false;
     const auto group = std::ranges::find(status->groups, replica.group(), &GroupStatus::group);

@@ -229,7 +229,7 @@ class Waiter {
   [[nodiscard]] virtual bool waits_for_outcome() const { return false; }
   // Returns the request id of the connection's last forwarded write, or 0.
   [[nodiscard]] virtual std::uint64_t previous_forwarded_write_id() const { return 0; }
-  // Offers a read to run on the leader, because the local replica is busy with a slow entry. If the
+  // Offers a read to run on the leader, because the local replica is busy, stalled or damaged. If the
   // result is true, the caller calls nothing else.
   [[nodiscard]] virtual bool try_read_on_leader() { return false; }
   // Returns the id of the client's connection on this node, or 0 if there is none.

@@ -725,7 +725,8 @@ struct NodeStatus {
   bool is_damaged = false;                 // since 2.0: see node/disks/damage_guard.hpp
 
   [[nodiscard]] bool is_fit_to_lead() const {
-    return !is_stopping && !disk_low && !is_partially_partitioned && !disk_has_stalled;
+    return !is_stopping && !disk_low && !is_partially_partitioned && !disk_has_stalled &&
+           !is_damaged;
   }
   friend bool operator==(const NodeStatus&, const NodeStatus&) = default;
 };

@@ -337,7 +337,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
          std::ranges::count(routing_table().find_group(group)->replicas, member.id()) != 0);
     return keeps_replica && placement().has_local_replica(group) && shard.is_caught_up() &&
            !shard.raft().disk_stalled() && !environment_.storage.disk_low() &&
-           !is_replication_paused(group) &&
+           !is_replication_paused(group) && !is_damaged() &&
            !environment_.snapshot_exchange.has_incoming_snapshot(group);
   }
   void pause_before_write(GroupId group, WriteTicket write,
@@ -515,6 +515,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] bool is_replication_paused(GroupId group) const override {
     return environment_.disk_guard.is_paused(group);
   }
+  [[nodiscard]] bool is_damaged() const override { return environment_.lifecycle.is_damaged; }
   [[nodiscard]] Index reported_commit_index(GroupId group) const override {
     return placement().reported_commit_index(group);
   }

@@ -37,6 +37,7 @@ inline constexpr std::uint64_t kMinTickIntervalMs = 25;
 
 // Whether a node is shutting down or has had a fatal error.
 struct NodeLifecycle {
+  bool is_damaged = false;  // it stops once the others can go on (node/disks/damage_guard.hpp)
   bool is_stopping = false;
   std::optional<std::string> fatal_error;  // for example, a failed disk
 

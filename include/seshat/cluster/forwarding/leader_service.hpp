@@ -54,6 +54,8 @@ class ForwardingHost {
   }
   // Returns whether the group's leader sends this node no entries, because its disk is low.
   [[nodiscard]] virtual bool is_replication_paused(GroupId /*group*/) const { return false; }
+  // Returns whether some of this node's data is known to be damaged.
+  [[nodiscard]] virtual bool is_damaged() const { return false; }
   // Returns a recent commit index of a group that has no replica on this node.
   [[nodiscard]] virtual Index reported_commit_index(GroupId /*group*/) const { return {}; }
 

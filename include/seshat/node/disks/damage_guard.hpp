@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/node/disks/damage_guard.hpp - stops a node with damaged data, once the others can go on.
 //
-// Until then, the node serves what it can read. One flipped bit must not cost a group its majority.
+// Until then, the node votes, but hands over its groups, and sends reads to their leaders. One flipped
+// bit must not cost a group its majority, so the others must also reach each other.
 // A damaged peer does not count. The node first waits until its peers know of its own damage, so that
 // two nodes don't each leave the group to the other.
 //
@@ -26,7 +27,9 @@ class DamageGuard {
   DamageGuard(const LocalGroups& groups, const ClusterMember& member)
       : groups_(groups), member_(member) {}
 
+  // A node without peers keeps no record, because its operator may delete the damaged keys.
   void on_damage_found(std::string reason, std::uint64_t now_ms) {
+    if (member_.peer_statuses().peer_addrs().empty()) return;
     if (!reason_) may_stop_at_ms_ = now_ms + 3 * ClusterMember::kStatusReportIntervalMs;
     reason_ = std::move(reason);
     for (const auto& [id, replica] : groups_.replicas())
@@ -38,9 +41,14 @@ class DamageGuard {
     if (!reason_ || now_ms < may_stop_at_ms_) return std::nullopt;
     const auto can_go_on = [&](const auto& id_and_replica) {
       const raft::Configuration& members = id_and_replica.second->raft().configuration();
-      return !members.is_voter(member_.id()) || members.is_quorum([&](NodeId node) {
-        return can_store_entries(node, id_and_replica.first, now_ms);
-      });
+      const auto could_lead = [&](NodeId leader) {
+        const auto status = member_.peer_statuses().recent_status_of(leader, now_ms);
+        return status && members.is_quorum([&](NodeId node) {
+          return can_store_entries(node, id_and_replica.first, now_ms) &&
+                 std::ranges::count(status->reachable_voters, node) != 0;
+        });
+      };
+      return !members.is_voter(member_.id()) || std::ranges::any_of(members.voters, could_lead);
     };
     return std::ranges::all_of(groups_.replicas(), can_go_on) ? reason_ : std::nullopt;
   }
