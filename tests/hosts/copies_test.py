@@ -165,6 +165,39 @@ def test_a_container_with_a_random_host_name_restarts_without_a_command(network)
         assert eventually(lambda name=name: f"{name}:7379" in first.seshat("members").stdout, 30, 0.1)
 
 
+@pytest.mark.parametrize("dns_code", [2, 3], ids=["SERVFAIL", "NXDOMAIN"])
+def test_a_container_takes_its_new_name_when_dns_forgets_the_old_one_later(network, dns_code):
+    [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
+    [old] = await_ready([container(network, "3f2a").start()])
+    old.server.stop(signal.SIGTERM)
+    old.host.unplug()
+    node = container(network, "9c1b", old).start()
+    assert node.logs("keeps its address for peers")
+    network.dns.code_for_unknown_names = dns_code
+    del network.dns.names["3f2a"]
+    await_ready([node])
+    assert eventually(lambda: "9c1b:7379" in first.seshat("members").stdout, 30, 0.1)
+
+
+def test_a_single_node_continues_its_backups_when_dns_learns_its_new_ip_address_later(network):
+    flag, folder = "--advertise-addr=db:7379", network.folder / "backups"
+    [old] = await_formed([Node(network, 1, flag, name="db").start()])
+    old.seshat("backup", "--once", "--every=1s", "--keep=1", folder).check_returncode()
+    first_files = set(folder.glob("*.backup"))
+    old.server.stop(signal.SIGTERM)
+    old.host.unplug()
+    node = Node(network, 1, flag, name="rebooted")
+    node.data = old.data
+    assert node.start().logs("begin a series of their own")
+    del network.dns.names["db"]
+    lookups = network.dns.unknown_name_count
+    assert eventually(lambda: network.dns.unknown_name_count > lookups + 8, 30, 0.1)
+    assert "continue their series" not in node.server.log.read_text(), "the original may only be restarting"
+    network.dns.names["db"] = node.host.ip
+    assert node.logs("continue their series")
+    assert eventually(lambda: node.seshat("backup", "--once", "--every=1s", "--keep=1", folder) and not first_files & set(folder.glob("*.backup")), 30, 0.2)
+
+
 @pytest.mark.parametrize("dns_delay_s", [0, 1.5])
 def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(network, dns_delay_s):
     [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])

@@ -40,6 +40,8 @@ class NameServer(socketserver.ThreadingUDPServer):
     def __init__(self):
         super().__init__((ROUTER, 53), None)
         self.names, self.cached, self.delay_s, self.is_dead = {}, {}, 0, False
+        self.code_for_unknown_names = 3  # NXDOMAIN; 2 is SERVFAIL
+        self.unknown_name_count = 0  # queries for such names
 
     def finish_request(self, request, client_address):
         query, labels, end = request[0], [], 12
@@ -50,7 +52,8 @@ class NameServer(socketserver.ThreadingUDPServer):
         address = self.cached.get((client_address[0], name)) or self.names.get(name)
         wants_ipv4 = query[end + 1 : end + 3] == b"\0\1"
         record = struct.pack("!HHHIH4s", 0xC00C, 1, 1, 1, 4, socket.inet_aton(address)) if address and wants_ipv4 else b""
-        header = struct.pack("!2sBBHHI", query, 0x85, 0x80 if address else 0x83, 1, bool(record), 0)
+        self.unknown_name_count += not address
+        header = struct.pack("!2sBBHHI", query, 0x85, 0x80 if address else 0x80 | self.code_for_unknown_names, 1, bool(record), 0)
         time.sleep(self.delay_s)
         if not self.is_dead:
             with contextlib.suppress(OSError):

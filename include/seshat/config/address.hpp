@@ -15,6 +15,9 @@
 
 namespace seshat {
 
+// The start of an error if DNS has failed, and so has not said whether a name exists.
+inline constexpr std::string_view kNoDnsAnswer = "DNS gives no answer for its name, ";
+
 struct HostPort {
   std::string host;  // a name or an IP address; IPv6 without brackets
   std::uint16_t port = 0;

@@ -47,6 +47,7 @@
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"
 #include "seshat/node/metadata_writer.hpp"
+#include "seshat/node/own_name_lookup.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/store/stopped_node.hpp"
 
@@ -279,6 +280,8 @@ class ClusterMember final : public Group,
   // Chooses this node's address for peers. Returns its identity with the place where it now runs.
   [[nodiscard]] NodeIdentity settle_at_own_addr(
       const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip);
+  // Ends the doubt about this node's name if DNS has changed since the start.
+  void recheck_own_name();
   // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
     std::vector<GroupInfo> groups = all_groups_of(shard_map);
@@ -400,7 +403,9 @@ class ClusterMember final : public Group,
   std::optional<std::uint64_t> log_length_at_start_;  // nullopt until all groups are open
   std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
   bool is_own_name_in_doubt_ = false;        // until a peer has found this process at its name
+  bool has_peer_refused_ = false;            // some peer has refused this process
   bool may_be_clone_of_single_node_ = false;
+  std::optional<OwnNameLookup> own_name_lookup_;  // set while a change in DNS can end a doubt
   std::string addr_of_original_;  // where the original would answer if this single node is a clone
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
@@ -517,6 +522,10 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
   if (!can_be_in_doubt) return identity;
   is_own_name_in_doubt_ = directory.has_peers();
   may_be_clone_of_single_node_ = !directory.has_peers() && !ip;
+  const bool may_take_new_name =
+      choose_own_addr(directory, node, [](const std::string&) { return false; }) != addr;
+  if (may_be_clone_of_single_node_ || may_take_new_name)
+    own_name_lookup_.emplace(find_own_ip, addr);
   const std::string reason = ip ? "DNS does not know its name, " + addr : ip.error().text;
   if (is_own_name_in_doubt_) {
     logger_.warn(
@@ -531,6 +540,33 @@ inline NodeIdentity ClusterMember::settle_at_own_addr(
         {{"reason", reason}});
   }
   return identity;
+}
+
+// Some name servers, such as Docker's, fail for a name that is gone. That counts only if a peer has
+// answered this node, and has not found it at the name either.
+inline void ClusterMember::recheck_own_name() {
+  if (!is_own_name_in_doubt_ && !may_be_clone_of_single_node_) return own_name_lookup_.reset();
+  const std::optional<Result<std::string>> ip = own_name_lookup_->poll(environment_.clock.now_ms());
+  if (!ip) return;
+  if (may_be_clone_of_single_node_) {
+    // A name that DNS lacks proves nothing: the original may be restarting.
+    if (!*ip || (*ip)->empty()) return;
+    may_be_clone_of_single_node_ = false;
+    return logger_.info("its name leads to this machine now, so its backups continue their series");
+  }
+  const bool is_gone =
+      *ip ? (*ip)->empty() : ip->error().text.starts_with(kNoDnsAnswer) && has_peer_refused_;
+  if (!is_gone) return;
+  NodeIdentity identity = environment_.storage.identity();
+  identity.addr = environment_.config.node.advertise_addr;
+  identity.own_ip.clear();
+  if (const Result<void> recorded = environment_.storage.record_identity(identity); !recorded)
+    return logger_.error("can't store its new name", {{"reason", recorded.error().text}});
+  logger_.info("takes a new address for peers, because DNS no longer knows the old one",
+               {{"addr", identity.addr}});
+  membership_.set_own_addr(identity.addr);
+  is_own_name_in_doubt_ = false;
+  refresh_hello_and_voting();
 }
 
 inline void ClusterMember::start(StartOptions options) {
@@ -664,6 +700,7 @@ inline void ClusterMember::check_join_addr() {
 
 inline void ClusterMember::tick() {
   if (!first_tick_at_ms_) first_tick_at_ms_ = environment_.clock.now_ms();
+  if (own_name_lookup_) recheck_own_name();
   continue_joining();
   // Propose no cluster changes while a newer membership or shard map is being read from disk. A
   // change based on the old record could overwrite the new one.

@@ -200,6 +200,7 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
   if (refusal_reply.is_dialer_copy &&
       refusal_reply.receiver_hello.cluster_id == membership_.cluster_id())
     return stop_as_copy(refusal_reply.reason);
+  member_.has_peer_refused_ = true;
   if (refusal_reply.is_dialer_outdated) reconnect_as_outdated(peer);
   if (refusal_reply.receiver_hello.node_id == peer)
     membership_.on_refused_by_peer(refusal_reply.receiver_hello);

@@ -50,10 +50,10 @@ namespace seshat::peer_detail {
   std::future<Result<IpAddresses>> answer = lookup.get_future();
   std::thread(std::move(lookup)).detach();  // getaddrinfo() can't be cancelled
   if (answer.wait_for(std::chrono::seconds(is_patient ? 10 : 1)) != std::future_status::ready)
-    return Error{"DNS gives no answer for its name, " + host};
+    return Error{std::string(kNoDnsAnswer) + host};
   const Result<IpAddresses> ips = answer.get();
   if (!ips && ips.error().text == ::gai_strerror(EAI_AGAIN))
-    return Error{"DNS gives no answer for its name, " + host};
+    return Error{std::string(kNoDnsAnswer) + host};
   if (!ips || ips->empty()) return std::string();
   if (const auto own = std::ranges::find_if(*ips, is_own_ip); own != ips->end()) return *own;
   return Error{"its name, " + host + ", leads to another machine (" + ips->front() + ")"};

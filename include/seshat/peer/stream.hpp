@@ -142,8 +142,9 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   bool has_read_failed_ = false;
   bool is_end_reported_ = false;
   bool should_delay_redial_ = false;
-  std::string end_reason_;  // why the stream ended; the first reason is kept
-  HelloReply hello_reply_;  // the peer's handshake reply, kept for on_peer_refused()
+  std::string end_reason_;             // why the stream ended; the first reason is kept
+  HelloReply hello_reply_;             // the peer's handshake reply, kept for on_peer_refused()
+  bool has_claimed_outdated_ = false;  // the Hello::is_outdated of this stream
   std::optional<std::uint64_t> ended_at_ms_;
   std::uint64_t began_at_ms_;
   std::uint64_t last_received_at_ms_ = 0;
@@ -164,6 +165,7 @@ inline void OutgoingPeerStream::start(const Hello& hello, const IpAddresses& can
                         make_channel_arguments(kMaxHelloSizeBytes, max_frame_bytes));
   Frame frame;
   frame.hello = hello;
+  has_claimed_outdated_ = hello.is_outdated;
   frame.hello->to = peer_.id;
   write_buffer_ = to_grpc_buffer(encode_message(frame));
   // Keep this object alive for writes from other threads. on_stream_lost() or on_write_done()
@@ -319,6 +321,8 @@ inline void OutgoingPeerStream::on_hello_reply(const HelloReply& reply,
     if (!end_reason_.empty()) return;  // the stream was canceled during the handshake
     end_reason_ = refusal_reason;
     hello_reply_ = reply;
+    // An echo of this node's own claim is no evidence, and the node may have withdrawn the claim.
+    if (has_claimed_outdated_) hello_reply_.is_dialer_outdated = false;
     if (!refusal_reason.empty()) ended_at_ms_ = core_->now_ms();
     state_ = refusal_reason.empty() ? State::kUp : State::kRefused;
     last_write_at_ms_ = core_->now_ms();
