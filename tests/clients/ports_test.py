@@ -102,9 +102,10 @@ def test_a_sentinel_port_names_main_ports_and_other_sentinels(nodes):
     assert plain(client.call("ROLE")) == ["sentinel", ["mymaster"]]
     assert plain(client.call("HELLO"))["mode"] == "sentinel"
     assert plain(client.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")) == [HOST, str(leader.port)]
-    assert {int(each["port"]) for each in plain(client.call("SENTINEL", "REPLICAS", "mymaster"))} == {follower.port, third.port}
+    assert plain(client.call("SENTINEL", "REPLICAS", "mymaster")) == [], "all nodes call themselves masters"
+    assert {int(each["port"]) for each in plain(Connection(follower.port, 3).call("SENTINEL", "REPLICAS", "mymaster"))} == {follower.port, third.port}
     assert {int(each["port"]) for each in plain(client.call("SENTINEL", "SENTINELS", "mymaster"))} == {leader.sentinel_port, third.sentinel_port}
-    assert info(follower.sentinel_port, "sentinel")["master0"] == f"name=mymaster,status=ok,address={HOST}:{leader.port},slaves=2,sentinels=3"
+    assert info(follower.sentinel_port, "sentinel")["master0"] == f"name=mymaster,status=ok,address={HOST}:{leader.port},slaves=0,sentinels=3"
 
 
 @pytest.mark.parametrize("command", ["GET k", "SET k 1", "EVAL return 0", "PUBLISH a b", "MULTI", "SESHAT.FORWARD", "CLUSTER NODES", "MONITOR"])

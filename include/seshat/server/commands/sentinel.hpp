@@ -70,6 +70,17 @@ inline std::vector<const ClusterNode*> addressable_nodes_except(const Topology& 
   return nodes;
 }
 
+// Returns the replicas of the master `leader`, which may be null. A Sentinel port names none if all
+// nodes call themselves masters. StackExchange.Redis would otherwise pick any of them, and keep it
+// after its death.
+inline std::vector<const ClusterNode*> replicas_of(const LocalCall& call, const Topology& topology,
+                                                   const ClusterNode* leader) {
+  if (call.session.mode == ServerMode::kSentinel &&
+      call.server.main_port_mode == ServerMode::kStandalone)
+    return {};
+  return addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
+}
+
 inline void write_field_map(const ReplyFields& fields, resp::Writer& reply) {
   reply.map(fields.size());
   for (const auto& [name, value] : fields) {
@@ -105,8 +116,7 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
                               std::string_view master_name, resp::Writer& reply) {
   const ClusterShard shard = shard_for_master_name(call, topology, master_name);
   const ClusterNode* leader = topology.find_node_with_address(shard.leader);
-  const std::size_t follower_count =
-      addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id).size();
+  const std::size_t follower_count = replicas_of(call, topology, leader).size();
   const std::size_t other_sentinel_count = addressable_nodes_except(topology, topology.self).size();
   const bool has_leader = current_leader(topology, shard) != nullptr;
   ReplyFields fields =
@@ -159,8 +169,7 @@ inline void append_info_section(const LocalCall& call, std::string& out) {
             ",status=" + (detail::current_leader(topology, shard) != nullptr ? "ok" : "odown") +
             ",address=" + (leader == nullptr ? "" : leader->host) + ":" +
             detail::main_port(call, leader) + ",slaves=" +
-            std::to_string(detail::addressable_nodes_except(topology, shard.leader).size()) +
-            ",sentinels=" +
+            std::to_string(detail::replicas_of(call, topology, leader).size()) + ",sentinels=" +
             std::to_string(detail::addressable_nodes_except(topology, topology.self).size() + 1));
   }
 }
@@ -196,14 +205,13 @@ inline void list_masters(const LocalCall& call) {
     detail::write_master_info(call, topology, master_name, reply);
 }
 
-// Handles SENTINEL REPLICAS: lists all nodes except the shard's leader.
+// Handles SENTINEL REPLICAS.
 inline void list_replicas(const LocalCall& call) {
   const Topology topology = call.server.topology();
   const ClusterStatus status = call.server.cluster_status();
   const ClusterShard shard = detail::shard_for_master_name(call, topology, call.args[2]);
   const ClusterNode* leader = topology.find_node_with_address(shard.leader);
-  const auto nodes =
-      detail::addressable_nodes_except(topology, leader == nullptr ? NodeId{} : leader->id);
+  const auto nodes = detail::replicas_of(call, topology, leader);
   resp::Writer reply = call.reply();
   reply.array(nodes.size());
   for (const ClusterNode* node : nodes) {
