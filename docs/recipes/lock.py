@@ -88,8 +88,11 @@ def main():
     try:
         return subprocess.run(options.command, env={**os.environ, "FENCE": str(fence)}).returncode
     finally:
-        if not lock.release():
-            print(f"{options.name} expired before the command ended", file=sys.stderr)
+        try:
+            if not lock.release():
+                print(f"{options.name} expired before the command ended", file=sys.stderr)
+        except (redis.ConnectionError, redis.TimeoutError) as error:
+            print(f"{options.name} may stay taken until it expires: {error}", file=sys.stderr)
 
 
 if __name__ == "__main__":

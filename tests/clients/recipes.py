@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from unittest import mock
 
 import redis
 from check import FOLLOWERS, HOST, LEADER, NODES, check, contains, equal, kill, raises
@@ -20,7 +21,7 @@ sys.path[:0] = [RECIPES, os.path.join(HERE, "..", "support")]
 from counter import Counter  # noqa: E402
 from job_lease import Jobs  # noqa: E402
 from leader import connect as connect_to, leader as find_leader  # noqa: E402
-from lock import Lock, delete_if_equal  # noqa: E402
+from lock import Lock, delete_if_equal, main as run_with_lock  # noqa: E402
 from rate_limiter import RateLimiter  # noqa: E402
 from session_store import SessionStore  # noqa: E402
 from waiting import eventually  # noqa: E402
@@ -169,6 +170,13 @@ def _():
     assert held.acquire() > int(out)
     equal(recipe("lock.py", "py:main", "--", "true"), (75, "", "py:main is taken\n"))
     assert held.release()
+
+
+@check("lock.py exits with the command's code, also if the connection breaks at the release")
+def _():
+    arguments = ["lock.py", f"{HOST}:{LEADER}", "py:broken", "--", "sh", "-c", "exit 3"]
+    with mock.patch("sys.argv", arguments), mock.patch.object(Lock, "release", side_effect=redis.ConnectionError):
+        equal(run_with_lock(), 3)
 
 
 # ---- rate limiter
