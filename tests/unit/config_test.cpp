@@ -1001,8 +1001,7 @@ TEST_CASE("a setting that cancels the profile gets a warning with its place and 
   const Environment variable = {{"SESHAT_CLIENT_MODE", "cluster"}};
   CHECK(lines_of(load(file, {"--applications"}, variable).warnings) ==
         "SESHAT_CLIENT_MODE: client.mode = \"cluster\": cancels node.profile = "
-        "\"applications\", which sets \"standalone\"; remove this setting to use the value of the "
-        "profile. " +
+        "\"applications\", which sets \"standalone\"; keep it if you have only cluster clients. " +
             std::string(kAdviceForPlainClients) +
             "\n"
             "seshat.toml:2: limits.max_key_size_bytes = 512: cancels node.profile = "

@@ -32,11 +32,10 @@ enum class ServerMode : std::uint8_t {
 }
 
 inline constexpr std::string_view kAdviceForClusterClients =
-    "Clients of Redis Cluster need a port of their own: set client.cluster_port_offset";
+    "Clients of Redis Cluster must use the port that client.cluster_port_offset opens";
 inline constexpr std::string_view kAdviceForPlainClients =
     "Followers answer MOVED, which only clients of Redis Cluster follow. To serve other clients "
-    "too, use "
-    "client.mode = \"standalone\" and client.cluster_port_offset";
+    "too, use client.mode = \"standalone\" and client.cluster_port_offset";
 
 // Identifies one of a node's ports. Replies name the same port of other nodes.
 struct ClientPort {

@@ -211,12 +211,13 @@ class ConfigValidator {
               ? std::cmp_less(integer_setting_value(definition.path), setting.number)
               : definition.get(config_) == definition.get(Config{});
       if (!cancels_profile) continue;
-      add_warning(
-          definition.path, "node.profile",
-          "cancels node.profile = \"applications\", which sets " +
-              format_value(profile_setting_value(setting)) +
-              "; remove this setting to use the value of the profile" +
-              (setting.path == "client.mode" ? ". " + std::string(kAdviceForPlainClients) : ""));
+      const std::string advice =
+          setting.path == "client.mode"
+              ? "keep it if you have only cluster clients. " + std::string(kAdviceForPlainClients)
+              : "remove this setting to use the value of the profile";
+      add_warning(definition.path, "node.profile",
+                  "cancels node.profile = \"applications\", which sets " +
+                      format_value(profile_setting_value(setting)) + "; " + advice);
     }
   }
 

@@ -242,7 +242,8 @@ class ServerControl {
     client_event_logger->info(
         "refused CLUSTER, because this port is a standalone server. Many clients only probe with "
         "it. " +
-            std::string(kAdviceForClusterClients) + ", or else client.mode = \"cluster\"",
+            std::string(kAdviceForClusterClients) +
+            ". If you have no other clients, you can set client.mode = \"cluster\" instead",
         {{"client", session.address}, {"library", session.lib_name}});
   }
   std::uint64_t next_cluster_advice_at_ms = 0;
