@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <sstream>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -37,6 +38,49 @@ void fill(Replica& r, std::string_view command, std::string_view key, int count,
 }
 
 }  // namespace
+
+TEST_CASE("BYLEX walks a small set whose scores differ, since 2.0", "[collections][commands]") {
+  Replica r;
+  r.run("ZADD z 1 a1 2 a2 3 a3 4 a4");
+  r.state.cluster_version = ClusterVersion::k1_2;
+  CHECK(r.run("ZLEXCOUNT z [a2 [a3") == ":0");
+  r.state.cluster_version = ClusterVersion::k2_0;
+  CHECK(r.run("ZLEXCOUNT z [a2 [a3") == ":2");
+  CHECK(r.run("ZRANGEBYLEX z [a2 (a3") == "*1 $2 a2");
+  CHECK(r.run("ZREVRANGEBYLEX z (a4 - LIMIT 1 5") == "*2 $2 a2 $2 a1");
+  CHECK(r.run("ZRANGEBYLEX z [b +") == "*0");
+  CHECK(r.run("ZREMRANGEBYLEX z (a1 +") == ":3");
+}
+
+TEST_CASE("SSCAN returns a set of more than 128 members in batches, also while it grows",
+          "[collections][commands]") {
+  Replica r;
+  fill(r, "SADD", "s", 128);
+  CHECK(r.run("SSCAN s 0 COUNT 10").starts_with("*2 $1 0 *128 "));
+  fill(r, "SADD", "s", 200);
+  r.state.cluster_version = ClusterVersion::k1_2;
+  CHECK(r.run("SSCAN s 0 COUNT 10").starts_with("*2 $1 0 *200 "));
+  r.state.cluster_version = ClusterVersion::k2_0;
+  const int final_size = GENERATE(200, 1000);
+  std::map<std::string, int> times_seen;
+  std::string cursor = "0";
+  do {
+    std::istringstream reply(r.run("SSCAN s " + cursor + " COUNT 10"));
+    std::string header;
+    reply >> header >> header >> cursor >> header;
+    CHECK(std::stoi(header.substr(1)) <= 10);
+    for (std::string member; reply >> header >> member;) ++times_seen[member];
+    if (times_seen.size() == 50) fill(r, "SADD", "s", final_size);
+  } while (cursor != "0");
+  for (int i = 0; i < 200; ++i) CHECK(times_seen["member" + std::to_string(i)] == 1);
+}
+
+TEST_CASE("the lag of a consumer group is never negative", "[collections][commands]") {
+  Replica r;
+  r.run("XADD x 1-1 a b");
+  r.run("XGROUP CREATE x g 0 ENTRIESREAD 7");
+  CHECK(r.run("XINFO GROUPS x").ends_with("lag :1"));
+}
 
 TEST_CASE("a key that is repeated in one command is read once", "[collections][commands]") {
   struct Repeated {

@@ -166,8 +166,10 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 | `COMMAND LIST` | shows subcommands only with a filter, and never `HELP` |
 | `COMMAND GETKEYS`, `COMMAND GETKEYSANDFLAGS` | give all keys of a command the same flags, name the destination of `ZUNIONSTORE` and the like last, and refuse a script without keys |
 | `XADD`, `XTRIM` | with `~`, may keep another number of entries than Redis, but never fewer than asked for |
-| `ZRANGE`, `ZRANGEBYLEX` | ranges by `BYLEX` need equal scores; for other sets, Redis leaves the result open, and it differs |
-| `HGETALL`, `HKEYS`, `HVALS` | do not keep the order in which fields were added, which Redis does for small hashes |
+| `ZRANGE`, `ZRANGEBYLEX` | in a set of more than 128 members, ranges by `BYLEX` need equal scores; Redis promises nothing for other scores |
+| `HGETALL`, `HKEYS`, `HVALS` | keep the order in which fields were added only up to 4 kB, and if no field expires |
+| `SMEMBERS`, `SINTER`, `SUNION`, `SDIFF` | do not sort a small set of integers, which Redis happens to do |
+| `SSCAN`, `HSCAN`, `ZSCAN` | have cursors of up to 15 digits, which Lua's `tostring` would round; in a script, keep the cursor as a string |
 | `RESTORE` | checks its payload before it checks that the key is free |
 | `CLIENT NO-EVICT` | has no effect: such a client may still be disconnected for `maxmemory-clients` |
 | `CLIENT NO-TOUCH` | only for reads outside of `MULTI` and scripts |

@@ -87,6 +87,8 @@ class CollectionReader {
   CollectionReader(const ReadCall& call, const resp::Writer& reply)
       : call_(call), reply_(reply), reply_start_offset_(reply.size()) {}
 
+  [[nodiscard]] ClusterVersion cluster_version() const { return call_.cluster_version; }
+
   // Opens the collection at `key`. The result lives as long as the reader. Returns null if the key
   // is absent, has another type, or can't be read. In the last two cases, the reply is discarded.
   template <ValueType kType>

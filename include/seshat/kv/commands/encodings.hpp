@@ -70,10 +70,10 @@ namespace collections {
                                                              collections::Collection& collection) {
   using collections::Direction;
   using collections::Element;
+  using collections::kMaxListpackMembers;
   // Redis' default limits for its compact encodings, listpack and intset.
   constexpr std::uint64_t kMaxListpackHashFields = 512;
   constexpr std::uint64_t kMaxIntsetMembers = 512;
-  constexpr std::uint64_t kMaxListpackMembers = 128;
   constexpr std::size_t kMaxListpackElementBytes = 64;
   constexpr std::size_t kMaxListpackBytes = 8192;
   const auto all_elements_fit = [&](std::uint64_t max_count, auto fits) {

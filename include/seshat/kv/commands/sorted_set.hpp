@@ -205,20 +205,54 @@ inline std::uint64_t rank_of_lex_bound(SortedSet& set, const RangeBound& bound,
   return set.count_scores_below(score, member);
 }
 
+// Returns whether `member` is on the inner side of a BYLEX bound.
+inline bool is_within_lex_bound(std::string_view member, const RangeBound& bound,
+                                bool is_upper_bound) {
+  const int order = bound.infinity_sign != 0 ? -bound.infinity_sign : member.compare(bound.member);
+  return order == 0 ? !bound.is_exclusive : (order < 0) == is_upper_bound;
+}
+
+// Finds a BYLEX range by walking from the first member in it to the first one outside it. Redis
+// promises nothing if the scores differ, but does this with small sets, and clients rely on it.
+inline arguments::IndexRange walk_lex_range(SortedSet& set, const RangeQuery& query) {
+  const bool is_reverse = query.is_reverse;
+  std::uint64_t skipped = 0;
+  std::uint64_t count = 0;
+  set.visit(0, set.size(), is_reverse ? Direction::kBackward : Direction::kForward,
+            [&](std::string_view member, double) {
+              if (count == 0 &&
+                  !is_within_lex_bound(member, is_reverse ? query.max : query.min, is_reverse)) {
+                ++skipped;
+                return true;
+              }
+              if (!is_within_lex_bound(member, is_reverse ? query.min : query.max, !is_reverse))
+                return false;
+              ++count;
+              return true;
+            });
+  return {.first = is_reverse ? set.size() - skipped - count : skipped, .count = count};
+}
+
 // Returns the range of ranks that `query` selects.
 // Ranks count from the lowest score, even with REV.
-inline arguments::IndexRange rank_range_of(SortedSet& set, const RangeQuery& query) {
+inline arguments::IndexRange rank_range_of(SortedSet& set, const RangeQuery& query,
+                                           ClusterVersion version) {
   arguments::IndexRange range;
   if (query.range_kind == RangeKind::kRank) {
     range = arguments::resolve_index_range(query.start_index, query.stop_index, set.size());
     if (query.is_reverse) range.first = set.size() - range.first - range.count;
     return range;
   }
-  const auto rank_of_bound =
-      query.range_kind == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
-  range.first = rank_of_bound(set, query.min, false);
-  const std::uint64_t end_rank = rank_of_bound(set, query.max, true);
-  range.count = end_rank > range.first ? end_rank - range.first : 0;
+  if (query.range_kind == RangeKind::kLex && set.size() <= collections::kMaxListpackMembers &&
+      version >= ClusterVersion::k2_0) {
+    range = walk_lex_range(set, query);
+  } else {
+    const auto rank_of_bound =
+        query.range_kind == RangeKind::kScore ? rank_of_score_bound : rank_of_lex_bound;
+    range.first = rank_of_bound(set, query.min, false);
+    const std::uint64_t end_rank = rank_of_bound(set, query.max, true);
+    range.count = end_rank > range.first ? end_rank - range.first : 0;
+  }
   // A negative offset wraps around to a huge number, so the result is empty.
   const auto offset = static_cast<std::uint64_t>(query.offset);
   const std::uint64_t count_after_offset = range.count - std::min(offset, range.count);
@@ -256,7 +290,7 @@ inline Lookup reply_range(const ReadCall& call, resp::Writer& reply,
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
     if (set == nullptr) return reply.array(0);
-    const arguments::IndexRange range = rank_range_of(*set, *query);
+    const arguments::IndexRange range = rank_range_of(*set, *query, call.cluster_version);
     begin_members_reply(reply, range.count, query->with_scores);
     set->visit(range.first, range.count, direction_of(query->is_reverse),
                [&](std::string_view member, double score) {
@@ -279,7 +313,9 @@ inline Lookup reply_range_count(const ReadCall& call, resp::Writer& reply, Range
   if (!parse_bounds(call.args[2], call.args[3], query, reply)) return Lookup::kFound;
   return answer_from_collections(call, reply, [&](CollectionReader& reader) {
     SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[1]);
-    reply.integer(set != nullptr ? static_cast<std::int64_t>(rank_range_of(*set, query).count) : 0);
+    reply.integer(set != nullptr ? static_cast<std::int64_t>(
+                                       rank_range_of(*set, query, call.cluster_version).count)
+                                 : 0);
   });
 }
 
@@ -291,7 +327,7 @@ inline void remove_range(WriteCall& call, RangeKind range_kind) {
     return;
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
-  const arguments::IndexRange range = rank_range_of(*set, query);
+  const arguments::IndexRange range = rank_range_of(*set, query, call.keyspace->cluster_version());
   set->erase_range(range.first, range.count);
   if (range.count > 0) set.save();
   call.reply.integer(static_cast<std::int64_t>(range.count));
@@ -624,7 +660,8 @@ inline void zrangestore(WriteCall& call) {
   const bool read_ok = read_collections_during_write(call, [&](CollectionReader& reader) {
     SortedSet* set = reader.open<ValueType::kSortedSet>(call.args[2]);
     if (set == nullptr) return;
-    const arguments::IndexRange range = rank_range_of(*set, *query);
+    const arguments::IndexRange range =
+        rank_range_of(*set, *query, call.keyspace->cluster_version());
     set->visit(range.first, range.count, Direction::kForward,
                [&](std::string_view member, double score) {
                  range_members.push_back({std::string(member), score});

@@ -170,10 +170,13 @@ inline void reply_count_or_null(resp::Writer& reply, const std::optional<std::ui
 
 // Replies with the number of entries not yet delivered to the group, or null if that number is
 // unknown.
-inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, resp::Writer& reply) {
+inline void reply_group_lag(Stream& stream, const ConsumerGroup& group, ClusterVersion version,
+                            resp::Writer& reply) {
   const std::uint64_t entries_added = stream.metadata().entries_added;
   if (entries_added == 0) return reply.integer(0);
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
+  // ENTRIESREAD accepts any number, but the lag must not be negative.
+  if (entries_read > entries_added && version >= ClusterVersion::k2_0) entries_read.reset();
   if (!entries_read || stream.has_deletions_at_or_after(group.last_delivered_id()))
     entries_read = stream.entries_added_up_to(group.last_delivered_id());
   if (!entries_read) return reply.null();
@@ -239,13 +242,14 @@ inline void describe_pending_entries(CollectionReader& reader, ConsumerGroup& gr
 }
 
 // Writes a consumer group's XINFO fields "last-delivered-id", "entries-read" and "lag".
-inline void describe_group_progress(Stream& stream, ConsumerGroup& group, resp::Writer& reply) {
+inline void describe_group_progress(Stream& stream, ConsumerGroup& group, ClusterVersion version,
+                                    resp::Writer& reply) {
   reply.bulk("last-delivered-id");
   reply_id(reply, group.last_delivered_id());
   reply.bulk("entries-read");
   reply_count_or_null(reply, group.entries_read());
   reply.bulk("lag");
-  reply_group_lag(stream, group, reply);
+  reply_group_lag(stream, group, version, reply);
 }
 
 inline void describe_group(CollectionReader& reader, Stream& stream, std::string_view group_name,
@@ -253,7 +257,7 @@ inline void describe_group(CollectionReader& reader, Stream& stream, std::string
   ConsumerGroup group(stream, group_name);
   reply.map(7);
   reply.field("name", group_name);
-  describe_group_progress(stream, group, reply);
+  describe_group_progress(stream, group, reader.cluster_version(), reply);
   describe_pending_entries(reader, group, {}, max_entries, reply);
   reply.bulk("consumers");
   ArrayReplyBuffer consumers_reply(reply);
@@ -327,7 +331,7 @@ inline Lookup xinfo_groups(const ReadCall& call, resp::Writer& reply) {
       reply.field("name", group_name);
       reply.field("consumers", group.consumer_count());
       reply.field("pending", group.pending_count());
-      describe_group_progress(*stream, group, reply);
+      describe_group_progress(*stream, group, call.cluster_version, reply);
       return reader.is_within_memory_limit();
     });
   });
