@@ -73,6 +73,12 @@ def test_a_probe_changes_nothing_at_a_standalone_port(nodes, probe):
     assert eventually(lambda: follower.log.read_text().count("client.cluster_port_offset") == 1), "the log says once what to set"
 
 
+def test_cluster_fails_alone_inside_a_transaction_of_a_standalone_port(nodes):
+    commands = [("MULTI",), ("CLUSTER", "KEYSLOT", "a"), ("CLUSTER", "NODES"), ("SET", "a", 1), ("EXEC",)]
+    client = Connection(nodes[0].port)
+    assert [client.call(*command) for command in commands][-1] == ("*", [DISABLED, DISABLED, OK])
+
+
 def test_a_standalone_client_survives_a_handover(nodes):
     leader, follower, _ = leader_first(nodes)
     client, blocked = Connection(leader.port), Connection(leader.port)
@@ -111,6 +117,17 @@ def test_a_sentinel_port_names_main_ports_and_other_sentinels(nodes):
 @pytest.mark.parametrize("command", ["GET k", "SET k 1", "EVAL return 0", "PUBLISH a b", "MULTI", "SESHAT.FORWARD", "CLUSTER NODES", "MONITOR"])
 def test_a_sentinel_port_serves_no_keys(nodes, command):
     assert plain(ask(nodes[0].sentinel_port, *command.split())).startswith("ERR unknown command")
+
+
+@pytest.mark.parametrize("command", ["KILL TYPE normal", "PAUSE 1", "TRACKING ON BCAST"])
+def test_a_sentinel_port_leaves_the_other_clients_alone(nodes, command):
+    assert plain(Connection(nodes[0].sentinel_port, 3).call("CLIENT", *command.split())).startswith("ERR unknown subcommand")
+
+
+def test_a_sentinel_port_answers_while_the_other_clients_are_paused():
+    with started(1, "--applications") as [node]:
+        assert ask(node.port, "CLIENT", "PAUSE", 600_000) == OK
+        assert plain(ask(node.sentinel_port, "ROLE")) == ["sentinel", ["mymaster"]]
 
 
 def test_a_sentinel_port_sends_only_its_own_events(nodes):

@@ -4,11 +4,12 @@ import os
 import signal
 
 import pytest
-from nodes import HOST, SESHAT, Process, ask
+from nodes import HOST, SESHAT, Process, ask, founders
 from ports import free_port
 from resp import OK, plain
 from waiting import eventually
 
+from ..clients.three_ports import leader_first
 from .moves import require
 from .several_programs_test import Import, client_of, start_redis  # noqa: F401 (a fixture)
 
@@ -45,6 +46,22 @@ def test_failover_of_the_source_does_not_choose_the_import(start_cluster, start_
     require(lambda: ask(replica, "INCR", "count") == (":", 2), "the replica has taken over")
     finish(Import(folder, replica, f"{port}/3"), replica)
     assert plain(client_of(port, 3).call("GET", "count")) == "2"
+
+
+def test_an_import_leaves_a_standalone_port_that_knows_no_leader(start_cluster, start_redis, folder, cleanup):
+    cluster, source = start_cluster(3, "--applications"), start_redis()
+    cluster.await_writer()
+    first, second, _ = leader_first(list(cluster.nodes.values()))
+    require(lambda: len(ask(first.port, "SENTINEL", "REPLICAS", "mymaster")[1]) == 2, "the import can learn of all nodes")
+    Import(folder, source, first.port).follow(cleanup)
+    (folder / "lonely").mkdir()
+    lonely = founders(3, folder / "lonely", "--applications")[0]
+    lonely.command = [word.replace(f":{lonely.port}", f":{first.port}") for word in lonely.command]
+    first.stop(signal.SIGKILL)
+    cleanup.enter_context(lonely)
+    require(lambda: ask(first.port, "PING"), "a node without a leader has the old port")
+    ask(source, "SET", "after", 1)
+    require(lambda: ask(second.port, "GET", "after") == ("$", b"1"), "the write arrives")
 
 
 def test_a_replica_without_its_master_is_refused(start_cluster, start_redis, folder):

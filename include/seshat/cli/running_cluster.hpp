@@ -337,8 +337,11 @@ class RunningClusterWriter final : public backup::RecordSink {
       if (outcome.exit_code != kDone) continue;
       const detail::CommandOutcome slots_outcome = call_without_retry({"CLUSTER", "SLOTS"});
       if (slots_outcome.exit_code == kNotReachable) continue;
-      if (slots_outcome.error_message.ends_with("support disabled"))
-        return connect_to_standalone_leader();
+      if (slots_outcome.error_message.ends_with("support disabled")) {
+        outcome = connect_to_standalone_leader();
+        if (outcome.exit_code == kInProgress) continue;  // another node may know a leader
+        return outcome;
+      }
       if (slots_outcome.exit_code != kDone) {  // try the next node
         outcome = slots_outcome;
         continue;

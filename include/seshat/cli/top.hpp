@@ -459,12 +459,27 @@ class ScreenBuilder {
   }
 
   // Returns the client address of the node in a row of SESHAT.STATUS.
-  [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) const {
+  [[nodiscard]] HostPort resolve_client_address(const resp::Value& row) {
     HostPort address =
         split_host_port(detail::field_as_text(row, "address")).value_or(options_.address);
-    const std::uint64_t tls_port = detail::field_as_number(row, "tls-port").value_or(0);
-    if (options_.tls_files && tls_port != 0) address.port = static_cast<std::uint16_t>(tls_port);
+    if (!options_.tls_files) return address;
+    std::optional<std::uint64_t> tls_port = detail::field_as_number(row, "tls-port");
+    if (!tls_port) tls_port = fetch_tls_port_from_1_2(*detail::field_as_number(row, "node"));
+    if (*tls_port != 0) address.port = static_cast<std::uint16_t>(*tls_port);
     return address;
+  }
+
+  // Release 1.2 names a node's TLS port only in CLUSTER NODES ("...ID HOST:PORT@"). Returns 0 if it
+  // is not there.
+  [[nodiscard]] std::uint16_t fetch_tls_port_from_1_2(std::uint64_t node) {
+    const std::string text =
+        last_status_responder_->send_command("cluster|nodes", {"CLUSTER", "NODES"})
+            .value_or(resp::Value{})
+            .text;
+    const std::size_t port_end = text.find('@', text.find(to_padded_hex(node) + " "));
+    if (port_end == std::string::npos) return 0;
+    const std::size_t port_begin = text.rfind(':', port_end) + 1;
+    return parse_number<std::uint16_t>(text.substr(port_begin, port_end - port_begin)).value_or(0);
   }
 
   // Fetches the statistics of the node that `row` describes, and returns the node's table cells.

@@ -33,9 +33,6 @@
 
 namespace seshat {
 
-inline constexpr std::string_view kClusterDisabledError =
-    "ERR This instance has cluster support disabled";
-
 namespace server_detail {
 
 template <class = void>
@@ -84,13 +81,17 @@ CommandTable all_commands() {
                              equals_ignoring_case(args[1], "help");
   if (!top_level_command.subcommands.empty() && args.size() > 1 && !asks_for_help) {
     command = find_command(top_level_command.subcommands, args[1]);
-    if (command == nullptr) return reply_with_error(command_docs::unknown_subcommand_error(args));
+    if (command == nullptr || (session.mode == ServerMode::kSentinel &&
+                               sentinel_commands::affects_clients_of_keys(*command)))
+      return reply_with_error(command_docs::unknown_subcommand_error(args));
   }
   if (!has_valid_arity(*command, args.size()))
     return reply_with_error(wrong_arity_error(command->name));
   if (!session.authenticated && !command->has_flag(kNoAuth)) return reply_with_error(kNoAuthError);
-  if (!top_level_command.subcommands.empty() && session.is_standalone() &&
-      top_level_command.name == "cluster")
+  // Inside MULTI, only this command fails, when EXEC runs it. A log entry could not refuse a read.
+  const bool is_left_to_exec = command->local != nullptr && session.should_queue(*command);
+  if (!top_level_command.subcommands.empty() && session.lacks_cluster_command(*command) &&
+      !is_left_to_exec)
     return reply_with_error(kClusterDisabledError);
   if (asks_for_help) {
     command_docs::write_help(top_level_command, reply);

@@ -46,6 +46,9 @@
 
 namespace seshat {
 
+inline constexpr std::string_view kClusterDisabledError =
+    "ERR This instance has cluster support disabled";
+
 // The state of one Redis client connection that commands can read and change.
 struct Session {
   std::uint64_t id = 0;
@@ -104,6 +107,10 @@ struct Session {
   // Returns whether the client sees one Redis server that is not part of a cluster.
   [[nodiscard]] bool is_standalone() const {
     return mode == ServerMode::kStandalone || mode == ServerMode::kReplicated;
+  }
+  // Returns whether `command` must fail with kClusterDisabledError.
+  [[nodiscard]] bool lacks_cluster_command(const Command& command) const {
+    return is_standalone() && command.name.starts_with("cluster");
   }
   // Returns whether the client gets `message` if it has subscribed to it.
   [[nodiscard]] bool is_in_audience_of(const PublishedMessage& message) const {

@@ -146,6 +146,14 @@ inline void write_master_info(const LocalCall& call, const Topology& topology,
   return std::ranges::count(kNames, command.name) != 0;
 }
 
+// Returns whether the Sentinel port must refuse this subcommand, because it shares the node's
+// clients with the other ports.
+[[nodiscard]] inline bool affects_clients_of_keys(const Command& subcommand) {
+  constexpr auto kNames = std::to_array<std::string_view>(
+      {"client|kill", "client|pause", "client|tracking", "client|unblock", "client|unpause"});
+  return std::ranges::count(kNames, subcommand.name) != 0;
+}
+
 [[nodiscard]] inline std::string unknown_command_error(const Command& command) {
   return "ERR unknown command '" + std::string(command.name) +
          "', because this port is a Sentinel; SENTINEL GET-MASTER-ADDR-BY-NAME names the port for "

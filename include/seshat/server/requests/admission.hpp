@@ -114,7 +114,7 @@ class AdmissionControl {
       return DelayReason::kSlowWrites;
     }
     const bool must_pause =
-        (access_control_.is_command_paused(may_write) &&
+        (access_control_.is_command_paused(may_write) && session_.mode != ServerMode::kSentinel &&
          access_control_.is_command_paused(is_subject_to_write_pause(command))) ||
         ((may_write || access_control_.should_wait_for_leader) &&
          must_wait_for_raft_group(command, args, may_write)) ||

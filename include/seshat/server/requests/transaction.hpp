@@ -163,6 +163,7 @@ class TransactionRequest final : public ReplicatedRequest {
                          const TransactionQueue::Words& queued_args) {
     Session& session = requests.session;
     const std::vector<std::string_view> arguments(queued_args.begin(), queued_args.end());
+    if (session.lacks_cluster_command(queued_command)) return writer().error(kClusterDisabledError);
     // Check the permission again, in case it was revoked while EXEC was in flight. Otherwise the
     // client would keep a forbidden subscription.
     if (queued_command.has_flag(kSubscribes) && session.permissions) {
