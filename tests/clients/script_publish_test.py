@@ -37,6 +37,16 @@ def counts(nodes, script, *arguments):
     return {plain(ask(node.port, "EVAL", script, 0, *arguments)) for node in nodes}
 
 
+def test_a_subscriber_of_a_cluster_port_counts_as_soon_as_it_is_confirmed(nodes):
+    for i in range(100):
+        subscriber, publisher = Connection(nodes[i % 3].cluster_port), Connection(nodes[(i + 1) % 3].port)
+        subscriber.call("SUBSCRIBE", f"fresh:{i}")
+        assert publisher.call("EVAL", NAMED, 0, "PUBLISH", f"fresh:{i}") == (":", 1)
+        subscriber.call("UNSUBSCRIBE")
+        subscriber.close()
+        publisher.close()
+
+
 @pytest.mark.parametrize("others", [0, 1000])
 def test_a_channel_among_the_arguments_gets_the_exact_count(nodes, subscribe, others):
     if others:

@@ -157,7 +157,9 @@ class RequestExecutor {
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
         }
-        if (command.has_flag(kRepliesWithPush) && session.wants_forwarding)
+        // Forwarding clients count the subscribers of all nodes, also those of the cluster port.
+        if (command.has_flag(kRepliesWithPush) &&
+            (session.wants_forwarding || session.port.kind == ClientPort::Kind::kCluster))
           return run_subscription_change(requests_, command, args);
         break;
       case CommandKind::kContainer:
