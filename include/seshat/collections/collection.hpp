@@ -175,10 +175,6 @@ class Collection {
   // that exists throughout the scan.
   template <class Visit>
   std::uint64_t scan(std::uint64_t cursor, std::uint64_t count, Visit visit);
-  // Like scan(), for a packed set or hash, which scan() visits all at once. The cursor stays valid
-  // if the collection becomes a tree. `count` must not be 0.
-  template <class Visit>
-  std::uint64_t scan_packed_in_batches(std::uint64_t cursor, std::uint64_t count, Visit visit);
 
   // The next five functions insert, replace or erase elements, like the functions of Tree with the
   // same names. Their arguments must not point into this collection.
@@ -506,25 +502,6 @@ std::uint64_t Collection::scan(std::uint64_t cursor, std::uint64_t count, Visit 
         visit(Element{element.key.substr(hash.size()), element.value});
         return true;
       });
-  return next_cursor;
-}
-
-template <class Visit>
-std::uint64_t Collection::scan_packed_in_batches(std::uint64_t cursor, std::uint64_t count,
-                                                 Visit visit) {
-  std::vector<std::uint64_t> hashes;
-  (void)scan(0, 0, [&](const Element& element) {
-    if (const std::uint64_t hash = element_hash(element.key); hash >= cursor)
-      hashes.push_back(hash);
-  });
-  std::ranges::sort(hashes);
-  const auto end =
-      count < hashes.size() ? std::ranges::upper_bound(hashes, hashes[count - 1]) : hashes.end();
-  const std::uint64_t next_cursor = end == hashes.end() ? 0 : *end;
-  (void)scan(0, 0, [&](const Element& element) {
-    const std::uint64_t hash = element_hash(element.key);
-    if (hash >= cursor && (next_cursor == 0 || hash < next_cursor)) visit(element);
-  });
   return next_cursor;
 }
 

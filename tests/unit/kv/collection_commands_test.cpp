@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <functional>
 #include <map>
-#include <sstream>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -50,29 +49,9 @@ TEST_CASE("BYLEX walks a small set whose scores differ, since 2.0", "[collection
   CHECK(r.run("ZREVRANGEBYLEX z (a4 - LIMIT 1 5") == "*2 $2 a2 $2 a1");
   CHECK(r.run("ZRANGEBYLEX z [b +") == "*0");
   CHECK(r.run("ZREMRANGEBYLEX z (a1 +") == ":3");
-}
-
-TEST_CASE("SSCAN returns a set of more than 128 members in batches, also while it grows",
-          "[collections][commands]") {
-  Replica r;
-  fill(r, "SADD", "s", 128);
-  CHECK(r.run("SSCAN s 0 COUNT 10").starts_with("*2 $1 0 *128 "));
-  fill(r, "SADD", "s", 200);
-  r.state.cluster_version = ClusterVersion::k1_2;
-  CHECK(r.run("SSCAN s 0 COUNT 10").starts_with("*2 $1 0 *200 "));
-  r.state.cluster_version = ClusterVersion::k2_0;
-  const int final_size = GENERATE(200, 1000);
-  std::map<std::string, int> times_seen;
-  std::string cursor = "0";
-  do {
-    std::istringstream reply(r.run("SSCAN s " + cursor + " COUNT 10"));
-    std::string header;
-    reply >> header >> header >> cursor >> header;
-    CHECK(std::stoi(header.substr(1)) <= 10);
-    for (std::string member; reply >> header >> member;) ++times_seen[member];
-    if (times_seen.size() == 50) fill(r, "SADD", "s", final_size);
-  } while (cursor != "0");
-  for (int i = 0; i < 200; ++i) CHECK(times_seen["member" + std::to_string(i)] == 1);
+  r.run("ZADD unordered 1 d 2 a 3 b");
+  CHECK(r.run("ZREMRANGEBYLEX unordered [c [e") == ":0");
+  CHECK(r.run("ZREVRANGEBYLEX unordered [b [a") == "*0");
 }
 
 TEST_CASE("the lag of a consumer group is never negative", "[collections][commands]") {

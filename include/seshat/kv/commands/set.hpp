@@ -209,15 +209,10 @@ inline Lookup srandmember(const ReadCall& call, resp::Writer& reply) {
 
 inline Lookup sscan(const ReadCall& call, resp::Writer& reply) {
   return reply_to_element_scan<ValueType::kSet>(
-      call, reply, [&](Collection& set, auto& scan, std::vector<std::string>& matching_members) {
-        const auto add_if_matches = [&](const Element& element) {
+      call, reply, [](Collection& set, auto& scan, std::vector<std::string>& matching_members) {
+        return set.scan(scan.cursor, scan.count, [&](const Element& element) {
           if (scan.matches_pattern(element.key)) matching_members.emplace_back(element.key);
-        };
-        // Redisson shares one scan among workers, and relies on the batches of Redis.
-        if (set.is_packed() && set.size() > collections::kMaxListpackMembers &&
-            call.cluster_version >= ClusterVersion::k2_0)
-          return set.scan_packed_in_batches(scan.cursor, scan.count, add_if_matches);
-        return set.scan(scan.cursor, scan.count, add_if_matches);
+        });
       });
 }
 

@@ -215,6 +215,14 @@ inline bool is_within_lex_bound(std::string_view member, const RangeBound& bound
 // Finds a BYLEX range by walking from the first member in it to the first one outside it. Redis
 // promises nothing if the scores differ, but does this with small sets, and clients rely on it.
 inline arguments::IndexRange walk_lex_range(SortedSet& set, const RangeQuery& query) {
+  const auto is_within = [&](std::uint64_t rank, const RangeBound& bound, bool is_upper_bound) {
+    bool result = false;
+    set.visit(rank, 1, Direction::kForward, [&](std::string_view member, double) {
+      return result = is_within_lex_bound(member, bound, is_upper_bound);
+    });
+    return result;
+  };
+  if (!is_within(0, query.max, true) || !is_within(set.size() - 1, query.min, false)) return {};
   const bool is_reverse = query.is_reverse;
   std::uint64_t skipped = 0;
   std::uint64_t count = 0;
