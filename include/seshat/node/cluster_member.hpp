@@ -47,8 +47,8 @@
 #include "seshat/node/forgetting_log.hpp"
 #include "seshat/node/group.hpp"
 #include "seshat/node/metadata_writer.hpp"
-#include "seshat/node/own_name_lookup.hpp"
 #include "seshat/peer/network.hpp"
+#include "seshat/peer/own_name.hpp"
 #include "seshat/store/stopped_node.hpp"
 
 namespace seshat {
@@ -89,7 +89,9 @@ class ClusterMember final : public Group,
   void set_network(Network* network) { network_ = network; }
   [[nodiscard]] Network* network() const { return network_; }
   // Returns whether this node has no peers, and its name has come to lead to another machine.
-  [[nodiscard]] bool may_be_clone_of_single_node() const { return may_be_clone_of_single_node_; }
+  [[nodiscard]] bool may_be_clone_of_single_node() const {
+    return own_name_.may_be_clone_of_single_node();
+  }
   void start(StartOptions options) override;
   // Registers the local replica of a group. Call it for each group that has started.
   void add_replica(Replica& replica);
@@ -275,13 +277,10 @@ class ClusterMember final : public Group,
     return length;
   }
   [[nodiscard]] bool is_outdated() const {
-    return is_own_name_in_doubt_ || !refused_as_outdated_by_.empty();
+    return own_name_.is_in_doubt() || !refused_as_outdated_by_.empty();
   }
-  // Chooses this node's address for peers. Returns its identity with the place where it now runs.
-  [[nodiscard]] NodeIdentity settle_at_own_addr(
-      const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip);
-  // Ends the doubt about this node's name if DNS has changed since the start.
-  void recheck_own_name();
+  // Replaces the address that DNS has forgotten with the one in the settings.
+  void take_new_name();
   // Returns the groups in `shard_map`, without the SQL group if SQL is off. Any thread may call it.
   [[nodiscard]] std::vector<GroupInfo> enabled_groups(const ShardMap& shard_map) const {
     std::vector<GroupInfo> groups = all_groups_of(shard_map);
@@ -402,11 +401,7 @@ class ClusterMember final : public Group,
   std::optional<HelloInputs> last_hello_inputs_;
   std::optional<std::uint64_t> log_length_at_start_;  // nullopt until all groups are open
   std::set<NodeId> refused_as_outdated_by_;  // cleared when one of them accepts this process
-  bool is_own_name_in_doubt_ = false;        // until a peer has found this process at its name
-  bool has_peer_refused_ = false;            // some peer has refused this process
-  bool may_be_clone_of_single_node_ = false;
-  std::optional<OwnNameLookup> own_name_lookup_;  // set while a change in DNS can end a doubt
-  std::string addr_of_original_;  // where the original would answer if this single node is a clone
+  OwnName own_name_;
   bool has_contacted_majority_ = false;  // a majority was reachable at least once
   bool has_voted_since_startup_ = false;
   bool may_vote_in_system_group_ = false;
@@ -483,7 +478,10 @@ inline Result<void> ClusterMember::resolve_origin(
   if (!reconciled_origin) return reconciled_origin.error();
   if (!reconciled_origin->warning.empty() && identity.fork_addrs.empty())
     logger_.warn(reconciled_origin->warning);
-  NodeIdentity new_identity = settle_at_own_addr(directory, find_own_ip);
+  NodeIdentity new_identity =
+      own_name_.settle(directory, environment_.config.node, find_own_ip, logger_);
+  membership_.set_own_addr(own_name_.addr());
+  new_identity.data_dir = absolute_data_dir(environment_.config.node.data_dir);
   new_identity.origin = reconciled_origin->origin;
   if (Result<void> recorded = storage.record_identity(new_identity); !recorded) return recorded;
   membership_.set_bootstrap_members(reconciled_origin->origin.initial_members,
@@ -491,72 +489,7 @@ inline Result<void> ClusterMember::resolve_origin(
   return {};
 }
 
-// Behind NAT or a proxy, a name never leads to the machine itself. So a name is in doubt only if it
-// once did, or if the machine has another host name.
-inline NodeIdentity ClusterMember::settle_at_own_addr(
-    const DirectoryFacts& directory, const NodeEnvironment::FindOwnIpFunction& find_own_ip) {
-  const Config::Node& node = environment_.config.node;
-  NodeIdentity identity = directory.identity;
-  identity.data_dir = absolute_data_dir(node.data_dir);
-  const std::string addr = choose_own_addr(directory, node, [&](const std::string& last_addr) {
-    if (!find_own_ip) return false;
-    const Result<std::string> ip = find_own_ip(last_addr, {}, true);
-    return !ip || !ip->empty();
-  });
-  if (addr != node.advertise_addr)
-    logger_.info("keeps its address for peers; seshat relocate changes it", {{"addr", addr}});
-  membership_.set_own_addr(addr);
-  if (addr.empty()) return identity;
-  if (!directory.has_peers() && directory.record.last_backup_at_ms != 0 && identity.addr != addr)
-    addr_of_original_ = identity.addr;
-  if (std::exchange(identity.addr, addr) != addr) identity.own_ip.clear();
-  if (!find_own_ip) return identity;
-  const bool has_new_host_name = addr != node.advertise_addr && directory.has_peers();
-  const bool can_be_in_doubt = has_new_host_name || !identity.own_ip.empty();
-  const Result<std::string> ip =
-      find_own_ip(addr, has_new_host_name ? "" : identity.own_ip, can_be_in_doubt);
-  if (ip && !ip->empty()) {
-    identity.own_ip = *ip;
-    return identity;
-  }
-  if (!can_be_in_doubt) return identity;
-  is_own_name_in_doubt_ = directory.has_peers();
-  may_be_clone_of_single_node_ = !directory.has_peers() && !ip;
-  const bool may_take_new_name =
-      choose_own_addr(directory, node, [](const std::string&) { return false; }) != addr;
-  if (may_be_clone_of_single_node_ || may_take_new_name)
-    own_name_lookup_.emplace(find_own_ip, addr);
-  const std::string reason = ip ? "DNS does not know its name, " + addr : ip.error().text;
-  if (is_own_name_in_doubt_) {
-    logger_.warn(
-        "this node has a new IP address, and its peers accept it once they find it at its name. If "
-        "it is a copy, stop it, and run seshat fork",
-        {{"reason", reason}});
-  } else if (may_be_clone_of_single_node_) {
-    addr_of_original_ = addr;
-    logger_.warn(
-        "this node has a new IP address, so its regular backups begin a series of their own. "
-        "Correct its name in DNS or /etc/hosts. If it is a copy, stop it, and run seshat fork",
-        {{"reason", reason}});
-  }
-  return identity;
-}
-
-// Some name servers, such as Docker's, fail for a name that is gone. That counts only if a peer has
-// answered this node, and has not found it at the name either.
-inline void ClusterMember::recheck_own_name() {
-  if (!is_own_name_in_doubt_ && !may_be_clone_of_single_node_) return own_name_lookup_.reset();
-  const std::optional<Result<std::string>> ip = own_name_lookup_->poll(environment_.clock.now_ms());
-  if (!ip) return;
-  if (may_be_clone_of_single_node_) {
-    // A name that DNS lacks proves nothing: the original may be restarting.
-    if (!*ip || (*ip)->empty()) return;
-    may_be_clone_of_single_node_ = false;
-    return logger_.info("its name leads to this machine now, so its backups continue their series");
-  }
-  const bool is_gone =
-      *ip ? (*ip)->empty() : ip->error().text.starts_with(kNoDnsAnswer) && has_peer_refused_;
-  if (!is_gone) return;
+inline void ClusterMember::take_new_name() {
   NodeIdentity identity = environment_.storage.identity();
   identity.addr = environment_.config.node.advertise_addr;
   identity.own_ip.clear();
@@ -565,7 +498,7 @@ inline void ClusterMember::recheck_own_name() {
   logger_.info("takes a new address for peers, because DNS no longer knows the old one",
                {{"addr", identity.addr}});
   membership_.set_own_addr(identity.addr);
-  is_own_name_in_doubt_ = false;
+  own_name_.end_doubt();
   refresh_hello_and_voting();
 }
 
@@ -700,7 +633,7 @@ inline void ClusterMember::check_join_addr() {
 
 inline void ClusterMember::tick() {
   if (!first_tick_at_ms_) first_tick_at_ms_ = environment_.clock.now_ms();
-  if (own_name_lookup_) recheck_own_name();
+  if (own_name_.recheck(environment_.clock.now_ms(), logger_)) take_new_name();
   continue_joining();
   // Propose no cluster changes while a newer membership or shard map is being read from disk. A
   // change based on the old record could overwrite the new one.

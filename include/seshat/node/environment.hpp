@@ -23,6 +23,7 @@
 #include "seshat/format/raft_types.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
+#include "seshat/peer/own_name.hpp"
 #include "seshat/store/storage.hpp"
 
 namespace seshat {
@@ -73,8 +74,7 @@ struct NodeEnvironment {
   // Keys move between shards in chunks of about this size. Each chunk is one log entry.
   std::size_t move_chunk_bytes = 256 << 10;
   // Checks that the node's name leads to this machine (peer/own_address.hpp); empty: no check.
-  using FindOwnIpFunction = std::function<Result<std::string>(
-      const std::string& addr, const std::string& last_ip, bool is_patient)>;
+  using FindOwnIpFunction = OwnName::FindOwnIpFunction;
   FindOwnIpFunction find_own_ip = {};
 };
 

@@ -85,14 +85,15 @@ inline void Handshakes::on_hello(const Hello& hello, const SendReply& send_reply
 }
 
 inline void Handshakes::look_for_original() {
-  if (member_.addr_of_original_.empty() || member_.network() == nullptr) return;
+  if (member_.own_name_.addr_of_original().empty() || member_.network() == nullptr) return;
   const auto on_reply = [this, self = membership_.self()](const Result<CallReply>& reply) {
     if (!reply || !reply->hello || !are_different_runs(*reply->hello, self)) return;
     environment_.post([this] {
-      stop_as_copy("another process already runs as this node at " + member_.addr_of_original_);
+      stop_as_copy("another process already runs as this node at " +
+                   member_.own_name_.addr_of_original());
     });
   };
-  member_.network()->send_rpc(member_.addr_of_original_,
+  member_.network()->send_rpc(member_.own_name_.addr_of_original(),
                               {member_.id(), membership_.cluster_id(), {}, {}, true},
                               timeouts::kCopyCheckMs, on_reply);
 }
@@ -190,7 +191,7 @@ inline void Handshakes::on_peer_up(NodeId peer, const Hello& hello) {
     if (kept.incarnation != log.incarnation || kept.length < log.length) kept = log;
   }
   // That peer has now found this process at the member's name.
-  member_.is_own_name_in_doubt_ = false;
+  member_.own_name_.end_doubt();
   if (member_.refused_as_outdated_by_.contains(peer)) member_.refused_as_outdated_by_.clear();
   member_.peer_statuses_.on_handshake_accepted(peer);
   logger_.debug("peer is up", {{"peer", peer}});
@@ -200,7 +201,7 @@ inline void Handshakes::on_peer_refused(NodeId peer, const HelloReply& refusal_r
   if (refusal_reply.is_dialer_copy &&
       refusal_reply.receiver_hello.cluster_id == membership_.cluster_id())
     return stop_as_copy(refusal_reply.reason);
-  member_.has_peer_refused_ = true;
+  member_.own_name_.record_refusal_by_peer();
   if (refusal_reply.is_dialer_outdated) reconnect_as_outdated(peer);
   if (refusal_reply.receiver_hello.node_id == peer)
     membership_.on_refused_by_peer(refusal_reply.receiver_hello);
