@@ -42,6 +42,22 @@ TEST_CASE("a process in the sandbox can signal only itself", "[sql]") {
   CHECK(error_in_sandbox([&] { return ::fcntl(socket.fd(), F_SETFL, O_NONBLOCK); }) == 0);
 }
 
+// Landlock would answer EACCES, and only since Linux 6.2.
+TEST_CASE("the sandbox refuses O_TRUNC without write access, whatever Landlock can do", "[sql]") {
+  const tests::TemporaryDir outside;
+  const std::string file = outside / "live";
+  std::ofstream(file) << "data";
+  for (const int mode : {O_RDONLY, O_ACCMODE}) {
+    CHECK(error_in_sandbox([&] { return ::open(file.c_str(), mode | O_TRUNC); }) == EPERM);
+#ifdef SYS_open
+    CHECK(error_in_sandbox(
+              [&] { return int(::syscall(SYS_open, file.c_str(), mode | O_TRUNC)); }) == EPERM);
+#endif
+  }
+  CHECK(error_in_sandbox([&] { return ::open(file.c_str(), O_RDONLY); }) == 0);
+  CHECK(std::filesystem::file_size(file) == 4);
+}
+
 #endif
 
 }  // namespace seshat::postgres::sandbox_test

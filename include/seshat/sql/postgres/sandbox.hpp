@@ -53,6 +53,10 @@ class Sandbox {
     // Landlock does not cover the modes of files, and truncate() only since Linux 6.2.
     refuse({SYS_fchmod, SYS_fchmodat, kFchmodat2, SYS_setxattr, SYS_lsetxattr, SYS_fsetxattr,
             kSetxattrat, SYS_truncate, SYS_io_uring_setup});
+    // Before Linux 6.2, it also lets O_TRUNC empty a file that is not opened for writing. A filter
+    // can't read the flags of openat2().
+    refuse({kOpenat2});
+    refuse_truncation_by_readers(SYS_openat, 2);
     refuse(
         {SYS_tkill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo, SYS_pidfd_send_signal});
     // The owner of a file gets a signal when the file is ready.
@@ -64,6 +68,7 @@ class Sandbox {
     if (!may_start_processes) refuse({SYS_clone, SYS_clone3});
 #ifdef __x86_64__
     refuse({SYS_chmod});
+    refuse_truncation_by_readers(SYS_open, 1);
     if (!may_start_processes) refuse({SYS_fork, SYS_vfork});
 #endif
     // PostgreSQL signals itself when it replays a DROP DATABASE, and waits for that signal.
@@ -85,6 +90,7 @@ class Sandbox {
 
  private:
   // Older headers lack these system calls.
+  static constexpr int kOpenat2 = 437;
   static constexpr int kFchmodat2 = 452;
   static constexpr int kSetxattrat = 463;
   static constexpr sock_filter kRefusal{BPF_RET | BPF_K, 0, 0, SECCOMP_RET_ERRNO | EPERM};
@@ -143,6 +149,16 @@ class Sandbox {
     filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, instruction_count, call});
     filter_.push_back({BPF_LD | BPF_W | BPF_ABS, 0, 0, offsetof(seccomp_data, args[1])});
     refuse(commands);
+    filter_.push_back(kPermission);
+  }
+  // Allows `call` unless the flags in its argument `flags_index` have O_TRUNC, and don't ask for
+  // writing. Linux has two such access modes: O_RDONLY, and both bits of O_ACCMODE.
+  void refuse_truncation_by_readers(std::uint32_t call, std::uint32_t flags_index) {
+    const std::uint32_t flags_offset = offsetof(seccomp_data, args) + 8 * flags_index;
+    filter_.push_back({BPF_JMP | BPF_JEQ | BPF_K, 0, 7, call});
+    filter_.push_back({BPF_LD | BPF_W | BPF_ABS, 0, 0, flags_offset});
+    filter_.push_back({BPF_ALU | BPF_AND | BPF_K, 0, 0, O_TRUNC | O_ACCMODE});
+    refuse({O_TRUNC | O_RDONLY, O_TRUNC | O_ACCMODE});
     filter_.push_back(kPermission);
   }
   // Allows `call` only if its first argument is 0. Returns the position of the instruction that has this number.
