@@ -57,8 +57,10 @@ class LogQueue {
   // Starts a queue that writes to a duplicate of the current stderr. `format` is the format of the
   // queue's own warning, "log lines were lost".
   explicit LogQueue(LogFormat format);
-  LogQueue(LogFormat format, WriteCallback write) : shared_state_(std::make_shared<SharedState>()) {
+  LogQueue(LogFormat format, WriteCallback write, std::size_t max_queued_bytes = kMaxQueuedBytes)
+      : shared_state_(std::make_shared<SharedState>()) {
     shared_state_->format = format;
+    shared_state_->max_queued_bytes = max_queued_bytes;
     shared_state_->write = std::move(write);
     // The thread is detached, because a write to a pipe that nobody reads may block forever.
     std::thread([state = shared_state_] { run_writer_thread(*state); }).detach();
@@ -89,6 +91,7 @@ class LogQueue {
   struct SharedState {
     LogFormat format = LogFormat::kText;
     WriteCallback write;
+    std::size_t max_queued_bytes = 0;
     std::mutex mutex;
     std::condition_variable queue_changed;
     std::string queued_lines;  // complete lines that are not written yet
@@ -180,7 +183,7 @@ inline void LogQueue::push(SharedState& state, std::string_view line) {
   // Drop the line if the queue is full, and keep dropping lines until the queue has drained. That
   // way the log has one gap with one warning, not many small gaps. An empty queue accepts a line of
   // any length.
-  const bool has_room = state.queued_lines.size() + line.size() <= kMaxQueuedBytes;
+  const bool has_room = state.queued_lines.size() + line.size() <= state.max_queued_bytes;
   if (!state.queued_lines.empty() && (state.dropped_line_count != 0 || !has_room)) {
     ++state.dropped_line_count;
     return;

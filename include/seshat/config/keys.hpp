@@ -411,6 +411,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Sql::max_process_memory_mb>(
         "sql.max_process_memory_mb", 0, kMaxMemoryMb, "MB",
         "for one process; 0: from the container's limit"),
+    define_integer<&Config::Sql::max_log_mb>("sql.max_log_mb", 1, kMaxMemoryMb, "MB",
+                                             "of PostgreSQL's log, in two files"),
     define_optional_text<&Config::Sql::archive_dir>("sql.archive_dir",
                                                     "keeps the WAL for seshat restore --until"),
     define_optional_text<&Config::Sql::postgres_dir>(

@@ -39,7 +39,6 @@ inline constexpr auto kReservedSqlSettings =
                                      "log_destination",
                                      "log_error_verbosity",
                                      "log_line_prefix",
-                                     "log_min_error_statement",
                                      "log_min_messages",
                                      "logging_collector",
 
@@ -64,16 +63,16 @@ inline constexpr auto kUnsupportedSettingPrefixes =
     std::to_array<std::pair<std::string_view, std::string_view>>(
         {{"archive_", "use sql.archive_dir"},
          {"hot_standby_feedback", "use sql.max_replica_delay_ms"},
-         {"log_directory", "PostgreSQL writes to the node's log"},
-         {"log_file", "PostgreSQL writes to the node's log"},
+         {"log_directory", "the log is sql/postgresql.log in node.data_dir"},
+         {"log_file", "the log is sql/postgresql.log in node.data_dir"},
          {"log_hostname", "the node logs the addresses of clients"},
-         {"log_rotation_", "PostgreSQL writes to the node's log"},
+         {"log_rotation_", "use sql.max_log_mb"},
          {"max_connections", "use sql.max_connections"},
          {"max_standby_", "use sql.max_replica_delay_ms"},
          {"primary_slot_name", "replicas get their WAL from Raft"},
          {"reserved_connections", "use sql.max_connections"},
          {"ssl", "use sql.tls"},
-         {"syslog_", "PostgreSQL writes to the node's log"},
+         {"syslog_", "the log is sql/postgresql.log in node.data_dir"},
          {"wal_receiver_", "replicas get their WAL from Raft"}});
 
 // Parses the value of a tcp_* setting, and returns it in PostgreSQL's unit for that setting.

@@ -171,6 +171,7 @@ struct Config {
     std::uint64_t max_connections = 100;
     std::uint64_t max_replica_delay_ms = 1000;
     std::uint64_t max_process_memory_mb = 0;  // 0: derived from the limit of the container
+    std::uint64_t max_log_mb = 100;
     std::string archive_dir;   // directory that archives PostgreSQL's WAL; empty: no archive
     std::string postgres_dir;  // directory of PostgreSQL's programs; empty: found automatically
     // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".

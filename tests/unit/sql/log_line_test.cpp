@@ -25,5 +25,14 @@ TEST_CASE("only a failure of recovery itself shows that a copy is damaged", "[sq
       parse_log_line("@7|58P01|postmaster|FATAL:  could not access file").reports_corruption());
 }
 
+TEST_CASE("the node's log gets failures of the server, and nothing that a session says", "[sql]") {
+  CHECK(parse_log_line("@7|53100|checkpointer|ERROR:  could not write").reports_server_failure());
+  CHECK(parse_log_line("@7|XX000|client backend|PANIC:  stuck spinlock").reports_server_failure());
+  CHECK_FALSE(parse_log_line("@7|42601|client backend|ERROR:  at or near 'secret'")
+                  .reports_server_failure());
+  CHECK_FALSE(parse_log_line("@7|00000|postmaster|DETAIL:  Failed process was running: ALTER ROLE")
+                  .reports_server_failure());
+}
+
 }  // namespace
 }  // namespace seshat::postgres::log_line_test

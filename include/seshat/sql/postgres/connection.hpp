@@ -143,6 +143,11 @@ class Connection {
         {"idle_session_timeout", "0"},
         {"local_preload_libraries", ""},
         {"lock_timeout", "0"},
+        // The node's queries would crowd the users' out of the log.
+        {"log_duration", "off"},
+        {"log_min_duration_statement", "-1"},
+        {"log_statement", "none"},
+        {"pgaudit.log", "none"},
         {"post_auth_delay", "0"},
         {"role", "none"},
         {"session_preload_libraries", ""},

@@ -18,6 +18,7 @@
 #include <cerrno>
 #include <cstdint>
 #include <filesystem>
+#include <memory>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -82,9 +83,18 @@ class Directory {
     if (account && ::fchown(directory.fd(), account->uid, account->gid) != 0) {
       return error_from_errno(directory.absolute_path_ + " can't be given to sql.user");
     }
-    directory.syscall_path_ = "/proc/self/fd/" + std::to_string(directory.fd());
-    if (!directory.contains(".")) directory.syscall_path_ = directory.absolute_path_;
+    directory.choose_syscall_path();
     return directory;
+  }
+
+  // Returns another handle of this directory, for a thread that may outlive this object.
+  [[nodiscard]] std::shared_ptr<const Directory> share() const {
+    Directory copy;
+    copy.absolute_path_ = absolute_path_;
+    copy.owner_account_ = owner_account_;
+    copy.handle_ = FileHandle(::fcntl(fd(), F_DUPFD_CLOEXEC, 0));
+    copy.choose_syscall_path();
+    return std::make_shared<const Directory>(std::move(copy));
   }
 
   // Returns the absolute path of `file`, for use in messages.
@@ -203,6 +213,10 @@ class Directory {
 
  private:
   Directory() = default;
+  void choose_syscall_path() {
+    syscall_path_ = "/proc/self/fd/" + std::to_string(fd());
+    if (!contains(".")) syscall_path_ = absolute_path_;
+  }
 
   std::string absolute_path_;
   std::string syscall_path_;  // /proc/self/fd/N, or `absolute_path_` if /proc is unavailable

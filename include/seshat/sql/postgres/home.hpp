@@ -6,6 +6,7 @@
 //   sql/next/             a new data directory; it is complete once the file sql/next-copy exists
 //   sql/old/              a replaced data directory that is not deleted yet
 //   sql/lock              locked while any PostgreSQL program runs here
+//   sql/postgresql.log    the server's log
 //   sql/.s.PGSQL.<port>   Unix sockets; see UnixSocketPort
 //
 // On Linux, PostgreSQL's programs reach the directory as /proc/self/fd/9. That keeps socket paths

@@ -18,9 +18,6 @@
 #include <array>
 #include <string_view>
 
-#include "seshat/base/log.hpp"
-#include "seshat/base/text.hpp"
-
 namespace seshat::postgres {
 
 // PostgreSQL's log_line_prefix setting: the process id, the SQLSTATE and the process type.
@@ -53,6 +50,14 @@ struct LogLine {
            (sqlstate.starts_with("XX") || sqlstate.starts_with("58") || sqlstate == "55000" ||
             sqlstate == "42809");
   }
+  // Returns whether the line reports a failure of the server itself, and not of a session.
+  [[nodiscard]] bool reports_server_failure() const {
+    constexpr std::array<std::string_view, 5> kServerProcesses = {
+        "postmaster", "startup", "checkpointer", "background writer", "walwriter"};
+    return (!pid.empty() && text.starts_with("PANIC:")) ||
+           (std::ranges::count(kServerProcesses, backend_type) != 0 &&
+            (text.starts_with("FATAL:") || text.starts_with("ERROR:")));
+  }
   [[nodiscard]] bool reports_backend_crash() const {
     return backend_type == "postmaster" &&
            text == "LOG:  terminating any other active server processes";
@@ -69,56 +74,6 @@ struct LogLine {
     parsed.text.remove_prefix(field_end + 1);
   }
   return parsed;
-}
-
-// Returns `text`, cut off at the first place where it could quote a password.
-[[nodiscard]] inline std::string_view truncate_before_secrets(std::string_view text) {
-  if (text.starts_with("FATAL:  password authentication failed")) return text;
-  return text.substr(0, std::min(text.find(" at or near \""), to_lower(text).find("password")));
-}
-
-// Returns the level at which the node logs a line of PostgreSQL's output.
-[[nodiscard]] inline LogLevel log_level_of(std::string_view line) {
-  // Substrings of the messages that PostgreSQL logs at each start and promotion, or while it waits
-  // for WAL.
-  constexpr auto kRoutineMessages =
-      std::to_array<std::string_view>({"invalid record length",
-                                       "invalid magic number",
-                                       "unexpected pageaddr",
-                                       "invalid resource manager",
-                                       "incorrect prev-link",
-                                       "incorrect resource manager",
-                                       "contrecord",
-                                       "the database system is",
-                                       "database system ",
-                                       "starting PostgreSQL",
-                                       "listening on",
-                                       "standby mode",
-                                       "redo ",
-                                       "consistent recovery state",
-                                       "timeline",
-                                       "promote request",
-                                       "archive recovery complete",
-                                       "last completed transaction",
-                                       "shutdown request",
-                                       "aborting any active",
-                                       "shutting down",
-                                       "primary_conninfo",
-                                       "will regularly poll",
-                                       "standby \"seshat\"",
-                                       "on standby connection",
-                                       "_REPLICATION",
-                                       "replication slot \"seshat\"",
-                                       "logical replication launcher",
-                                       "backup recovery",
-                                       "If this has occurred more than once"});
-  const auto line_contains = [&](std::string_view part) {
-    return line.find(part) != std::string_view::npos;
-  };
-  if (line.starts_with("PANIC:")) return LogLevel::kError;
-  if (line.starts_with("FATAL:") && !line_contains("the database system is"))
-    return LogLevel::kWarn;
-  return std::ranges::any_of(kRoutineMessages, line_contains) ? LogLevel::kDebug : LogLevel::kInfo;
 }
 
 }  // namespace seshat::postgres

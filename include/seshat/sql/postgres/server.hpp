@@ -35,6 +35,7 @@
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
 #include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/sql/postgres/server_log.hpp"
 #include "seshat/sql/postgres/settings.hpp"
 #include "seshat/sql/postgres/subprocess.hpp"
 #include "seshat/sql/postgres/wal_files.hpp"
@@ -232,6 +233,7 @@ class Server final : public sql::Postgres {
   const std::function<bool()> end_idle_sessions_;
   std::uint64_t drain_deadline_ms_ = 0;
   const Logger logger_;
+  const ServerLog server_log_{home_.share(), config_.max_log_mb << 20};
   BootClock clock_;
   Result<Installation> installation_ = Error{};
   // The PostgreSQL major version of the data directory at startup. The node runs this version if
@@ -251,9 +253,6 @@ class Server final : public sql::Postgres {
   MinimumSettings replica_minimum_settings_;
   std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
-  // Whether to drop the remaining lines of the current log message, because they may contain a
-  // password.
-  bool is_redacting_message_ = false;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> unreported_failure_;
@@ -374,16 +373,15 @@ inline void Server::handle_log_line(std::string_view line) {
   if (parsed.reports_corruption()) failure_cause_ = FailureCause::kDataCorruption;
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackendCrash;
+  // A replica repeats this line 50 times a second.
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
     wal_wait_message_repeats_ =
         std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
     return;
   }
-  if (parsed.pid.empty() && is_redacting_message_) return;
-  std::string text(truncate_before_secrets(parsed.text));
-  is_redacting_message_ = text.size() < parsed.text.size();
-  if (is_redacting_message_) text += "...";
-  logger_.log(log_level_of(text), "PostgreSQL", {{"text", text}, {"pid", parsed.pid}});
+  server_log_.write(parsed);
+  if (parsed.reports_server_failure())
+    logger_.warn("PostgreSQL", {{"text", parsed.text}, {"pid", parsed.pid}});
 }
 
 // Replaces the data directory with sql/next. Does so only after install_database_copy() has marked

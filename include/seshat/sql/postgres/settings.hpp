@@ -73,9 +73,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
   settings.insert(
       settings.end(),
       {{"listen_addresses", ""},
-       {"log_error_verbosity", "terse"},  // verbose log messages could reveal passwords
        {"log_line_prefix", std::string(kLogLinePrefix)},
-       {"log_min_error_statement", "panic"},
        {"max_connections", std::to_string(connection_limit)},
        {"max_replication_slots", "32"},
        {"max_wal_senders", "32"},

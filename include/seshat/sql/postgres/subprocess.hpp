@@ -171,14 +171,16 @@ class Subprocess {
       if (read_output_chunk() == 0) return;
     }
   }
-  // Reads a chunk of output, and handles its complete lines. Long lines are truncated. Returns the
-  // result of read(2).
+  // Reads a chunk of output, and handles its complete lines. A long line is split, and continues
+  // with a tab, as PostgreSQL's own continuation lines do. Returns the result of read(2).
   int read_output_chunk() {
-    constexpr std::size_t kMaxLineBytes = 2000;
+    constexpr std::size_t kMaxLineBytes = 1 << 20;
     std::array<char, 4096> buffer{};
     const ssize_t size = ::read(output_pipe_.fd(), buffer.data(), buffer.size());
     for (const char c : std::string_view(buffer.data(), std::max<ssize_t>(size, 0))) {
-      if (c != '\n' && partial_line_.size() < kMaxLineBytes) partial_line_ += c;
+      if (partial_line_.size() == kMaxLineBytes)
+        handle_output_line(std::exchange(partial_line_, "\t"));
+      if (c != '\n') partial_line_ += c;
       if (c == '\n' && !partial_line_.empty()) handle_output_line(std::exchange(partial_line_, {}));
     }
     return static_cast<int>(size);
@@ -186,6 +188,7 @@ class Subprocess {
   // Passes a line of the program's output to `on_output_line`, and remembers the line if it may
   // explain a failure.
   void handle_output_line(const std::string& line) {
+    constexpr std::size_t kMaxErrorBytes = 2000;
     constexpr std::array kErrorMarkers = {"FATAL: ",
                                           "PANIC: ",
                                           "error: ",
@@ -204,12 +207,14 @@ class Subprocess {
       return line.find(part) != std::string::npos;
     };
     const LogLine parsed = parse_log_line(line);
-    const bool is_client_backend_message =
-        parsed.backend_type == "client backend" && !parsed.text.starts_with("PANIC");
-    if (!is_client_backend_message && line[0] != '\t' &&
-        std::ranges::any_of(kErrorMarkers, line_contains) &&
+    // The messages of sessions and jobs can quote their statements.
+    const bool is_from_server =
+        parsed.pid.empty() || parsed.backend_type == "standalone backend" ||
+        parsed.reports_server_failure() ||
+        (parsed.backend_type == "postmaster" && parsed.text.starts_with("LOG:"));
+    if (is_from_server && line[0] != '\t' && std::ranges::any_of(kErrorMarkers, line_contains) &&
         std::ranges::none_of(kIgnoredErrors, line_contains))
-      last_error_line_ = parsed.text;
+      last_error_line_ = parsed.text.substr(0, kMaxErrorBytes);
     if (options_.on_output_line) options_.on_output_line(line);
   }
 
