@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import io
 import multiprocessing
 import os
 import subprocess
@@ -176,7 +177,9 @@ def _():
 def _():
     arguments = ["lock.py", f"{HOST}:{LEADER}", "py:broken", "--", "sh", "-c", "exit 3"]
     with mock.patch("sys.argv", arguments), mock.patch.object(Lock, "release", side_effect=redis.ConnectionError):
-        equal(run_with_lock(), 3)
+        with mock.patch("sys.stderr", io.StringIO()) as said:
+            equal(run_with_lock(), 3)
+    assert "may stay taken until it expires" in said.getvalue()
 
 
 # ---- rate limiter
