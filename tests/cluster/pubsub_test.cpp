@@ -153,7 +153,8 @@ TEST_CASE("a message of a transaction is sent once, although every node applies 
 
 TEST_CASE("a message of a script is sent once by each node, after what the script wrote") {
   Cluster cluster({.settings = {{"client.mode", "\"standalone\""}}});
-  (void)cluster.leader();
+  // The count needs the cluster's version, which comes with its members.
+  REQUIRE(cluster.settled());
   std::vector<Client> subscribers;
   for (const int node : cluster.nodes()) {
     subscribers.push_back(cluster.client(node));
