@@ -807,7 +807,7 @@ inline std::optional<int> run_subcommand(Arguments& arguments, const Environment
     return kDone;
   }
   if (subcommand->is_live_view) return run_top_subcommand(*options, out, err);
-  if (subcommand->is_sql) return run_sql_subcommand(*options, environment, out, err);
+  if (subcommand->is_sql) return run_sql_subcommand(*options, out, err);
   if (subcommand->moves_keys) return run_reshard_or_move(*options, out, err);
   if (subcommand->is_backup) {
     lower_thread_priority();  // so that the backup does not slow down a node on this machine

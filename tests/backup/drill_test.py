@@ -66,8 +66,7 @@ class Orders(threading.Thread):
 
 
 def fill(node, values, count):
-    done(node.seshat("sql", "user", "shop", PGPASSWORD=SHOP["password"]))
-    done(node.seshat("sql", "keys", "shop", "on"))
+    node.add_user("shop", "seshat_keys", password=SHOP["password"])
     node.sql("CREATE TABLE orders (id int PRIMARY KEY)", "CREATE TABLE bulk (id serial PRIMARY KEY, body bytea)", "CREATE EXTENSION pgcrypto",
              *["INSERT INTO bulk (body) SELECT gen_random_bytes(1000) FROM generate_series(1, 10000)"] * (count * values.size // 20_000_000), **SHOP)  # fmt: skip
     with client(node.port) as call:

@@ -237,7 +237,8 @@ def test_tls_sql_backups_and_a_restore(cluster):
     helm(cluster, f"replicas=4,monitoring.enabled=true,sql.enabled=true,sql.superuserSecret=superuser,tls.clients.secret=clients,tls.peers.secret=peers,backup.to={url},backup.claim=backups,backup.secret=rclone")
     helm(cluster, "replicas=3")
     await_nodes(cluster, 3)
-    cluster.pod("seshat-1").exec(f"export PGPASSWORD=for-the-shop; seshat sql user shop {CONFIG}; {redis_cli} SET key value\n"
+    cluster.pod("seshat-1").exec("PGPASSWORD=for-the-owner psql -h seshat.db.svc -U postgres -c \"CREATE USER shop PASSWORD 'for-the-shop'\" -c 'CREATE DATABASE shop OWNER shop'\n"
+                                 f"export PGPASSWORD=for-the-shop; {redis_cli} SET key value\n"
                                  "psql -h seshat.db.svc -U shop -c 'CREATE TABLE t AS SELECT 42'")  # fmt: skip
     scraped = cluster.pod("seshat-1").exec('curl -f --cacert /etc/seshat-clients/ca.crt -u "seshat-metrics:$METRICS_PASSWORD" https://seshat.db.svc:9090/metrics\n'
                                            f'{redis_cli} --user seshat-metrics --pass "$METRICS_PASSWORD" FLUSHALL; seshat status')  # fmt: skip

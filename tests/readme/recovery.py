@@ -23,7 +23,7 @@ node = {{id = {id}, data_dir = "data", client_addr = "{host}:6379", internal_add
 cluster = {{{origin}, secret = "the-secret-of-all-nodes"}}
 client = {{requirepass = "of-default", mode = "standalone", acl_file = "local.acl"}}
 admin = {{http_addr = "{host}:9090"}}
-sql = {{enabled = true, addr = "{host}:5432", archive_dir = "{archive}"}}
+sql = {{enabled = true, addr = "{host}:5432", archive_dir = "{archive}", admin_password = "of-shop"}}
 """
 
 
@@ -110,7 +110,8 @@ def found_cluster(reader, network, size):
     first.redis("ACL SETUSER shop on '>of-shop' '~cart*' +@all '(~price +get)'", repeat=True)
     for database in DATABASES:
         first.redis(f"-n {database} SET cart apples", repeat=True)
-    first.type("seshat sql user NAME", NAME="shop", repeat=True)
+    first.run(f"psql -h {first.host} -U postgres -c SELECT", repeat=True)
+    first.run(f"""psql -h {first.host} -U postgres -c "CREATE USER shop PASSWORD 'of-shop'" -c 'CREATE DATABASE shop OWNER shop'""")
     first.sql("CREATE TABLE orders AS SELECT 'pears' AS item")
     verify(nodes)
     return nodes
@@ -128,7 +129,7 @@ def verify(nodes, item="pears"):
     """Both kinds of users have their passwords, find their data, and can write."""
     wait_for(nodes)
     node, as_shop = nodes[-1], {"password": "of-shop", "repeat": True}
-    node.type("seshat sql users", prints="^shop ", repeat=True)
+    node.type("psql -h HOST -U postgres", prints="^ shop ", repeat=True)
     node.type("redis-cli -h HOST ACL USERS", prints='"shop"', repeat=True)
     for database in DATABASES:
         node.redis(f"--user shop -n {database} GET cart", r'\A"apples"$', **as_shop)

@@ -22,7 +22,7 @@ def follow(text, folder, report):
         use_keys_and_tables(reader)
         operate(reader)
         kill_the_primary(reader)
-        create_users(reader)
+        reader.close_terminals()
         choose_other_ports(reader)
         require_tls(reader)
         use_the_administrator(reader)
@@ -61,7 +61,6 @@ def wait_for_replicas(reader):
 def operate(reader):
     reader.type("seshat sql status", prints="primary")
     reader.type("seshat sql log", {"[COUNT]": 5}, prints="^rmgr: ")
-    reader.type("seshat sql extension", {"NAME": "pageinspect", "DATABASE": "app"})
     reader.type("seshat backup", {"FILE": "all.backup"}, prints="and the SQL database")
     other = 3 if wait_for_replicas(reader) == 2 else 2
     reader.type("seshat transfer-leader", {"ID": other}, repeat=True)
@@ -75,39 +74,12 @@ def kill_the_primary(reader):
     reader.run(f"{PSQL} -Atc 'SELECT name FROM users'", prints=r"\AAnn$", repeat=True)
 
 
-def password_in(output):
-    return {"PGPASSWORD": re.search(r"password: (\w+)", output)[1]}
-
-
-def create_users(reader):
-    app = password_in(reader.type("./seshat sql user app", prints="password: "))
-    reader.type(f"{PSQL} -U app", env=app, keys="SELECT name FROM users;", prints="^ Ann$")
-    shop = password_in(reader.type("./seshat sql user shop", prints="password: "))
-    read_key = f"{PSQL} -U shop -Atc \"SELECT seshat.get('greeting')\""
-    reader.run(read_key, env=shop, exit_code=1, prints='schema "seshat" does not exist')
-    reader.type("./seshat sql keys shop on")
-    reader.run(read_key, env=shop, prints=r"\Ahello$")
-    reader.type("./seshat sql reader", prints="password: ")
-    operator = password_in(reader.type("./seshat sql operator", prints="password: "))
-    reader.type("pg_dumpall", env=operator, prints="^COPY public.users")
-    reader.type("vacuumdb", env=operator, prints='database "shop"')
-    restore = reader.page.take("pg_restore --no-comments")
-    reader.run(f"pg_dump -h 127.0.0.1 -U ops -Fc -T '*' app | {restore} -h 127.0.0.1 -U ops -d app", env=operator)  # with the owner's rights
-    reader.type("./seshat sql group")
-    reader.type("./seshat sql member")
-    reader.type("./seshat sql users", prints="^report +reader .* staff ")
-    for action in ("lock", "unlock", "remove"):
-        reader.type(f"./seshat sql {action} ")
-    reader.close_terminals()
-
-
 def choose_other_ports(reader):
-    """The nodes continue with their data, so the cluster wants a password."""
     reader.start("make run SQL=1 ARGS=")
     reader.run(f"{PSQL} -p 5500 -c 'SELECT 1'", repeat=True)
     reader.close_terminals()
     reader.start("make cluster SQL=1 ARGS=")
-    reader.run(f"{PSQL} -p 5500 -U app -w", exit_code=2, prints="no password supplied", repeat=True)
+    reader.run(f"{PSQL} -p 5500 -Atc 'SELECT name FROM users'", prints=r"\AAnn$", repeat=True)
     reader.close_terminals()
 
 
@@ -129,3 +101,7 @@ def use_the_administrator(reader):
     reader.run("rm seshat.toml")
     reader.start("SESHAT_SQL_ADMIN_PASSWORD=")
     reader.type(f"{PSQL} -U postgres", keys="SHOW is_superuser;", env={"PGPASSWORD": "change-me"}, prints=r"^ on$", repeat=True)
+    script = re.sub(r"\\password (\w+)", r"ALTER ROLE \1 PASSWORD 'mine';", reader.page.take("CREATE USER shop"))
+    reader.run(f"{PSQL} -U postgres -v ON_ERROR_STOP=1", keys=script, env={"PGPASSWORD": "change-me"})
+    reader.run(f"{PSQL} -U shop -Atc \"SELECT seshat.get('none') IS NULL\"", env={"PGPASSWORD": "mine"}, prints=r"\At$")
+    reader.run(f"{PSQL} -U app -c 'CREATE TABLE mine ()'", env={"PGPASSWORD": "mine"})

@@ -1,15 +1,17 @@
 """The owner of a cluster gets an ordinary PostgreSQL."""
 
 import contextlib
+import re
+import subprocess
 import threading
 
 import pytest
-from backups import done, refused
+from backups import done, refused, seshat
 
 from .basics_test import contains, refusal, same
-from .cluster import ADMIN, WITH_ADMIN, paused, require
-from .copies_test import CALM
-from .users_test import PASSWORD, add
+from .cluster import ADMIN, HOST, WITH_ADMIN, paused, require
+from .copies_test import CALM, restart
+from .users_test import PASSWORD
 
 SCHEMAS = "SELECT nspname FROM pg_namespace WHERE nspname !~ '^pg_|^information_schema$' ORDER BY 1"
 TABLES = "SELECT tablename FROM pg_tables WHERE schemaname NOT IN ('pg_catalog', 'information_schema')"
@@ -20,11 +22,11 @@ def test_the_administrator(start_cluster):
     """a superuser works as in PostgreSQL, and neither users nor the Redis port can become one"""
     cluster = start_cluster(1, WITH_ADMIN)
     node = cluster.primary()
-    shop = add(node, "user", "shop")
+    shop = node.add_user("shop")
     check_roles_and_templates(node, shop)
     check_empty_databases(node, shop)
     check_refused_accidents(node)
-    check_redis_port(node, shop)
+    check_redis_port(node)
     same((node.count(PASSWORD), PASSWORD in str(node.redis("CONFIG", "GET", "*"))), (0, False))
     node.stop()
     del node.settings["sql.admin_password"]
@@ -40,19 +42,14 @@ def check_roles_and_templates(node, shop):
     node.sql(f"CREATE ROLE web LOGIN PASSWORD '{PASSWORD}'", "CREATE ROLE team", "GRANT web TO team WITH ADMIN OPTION", "CREATE DATABASE site", **ADMIN)
     web = {**shop, "user": "web", "dbname": "site"}
     node.sql("SELECT ll_to_earth(0, 0)", **web)
-    for login in {**shop, "dbname": "site"}, {**web, "dbname": "shop"}:
-        contains(refusal(node, "SELECT", **login), "GRANT CONNECT")
+    contains(refusal(node, "SELECT", **{**web, "dbname": "shop"}), "CONNECT privilege")
     contains(refusal(node, "CREATE ROLE mine", **shop), "permission denied")
     node.sql("SET statement_timeout = '20s'", "VACUUM FULL pg_authid", **ADMIN)
 
 
 def check_empty_databases(node, shop):
     node.sql("CREATE DATABASE fresh TEMPLATE template0", **shop)
-    node.sql("CREATE DATABASE early", **ADMIN)
-    node.sql("GRANT CONNECT ON DATABASE early TO shop", "GRANT CREATE ON SCHEMA public TO shop", **{**ADMIN, "dbname": "early"})
-    node.sql("CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN seshat.get('none'); END $$", **{**shop, "dbname": "early"})
-    done(node.seshat("sql", "keys", "shop", "on"))
-    same(node.sql("SELECT f()", **{**shop, "dbname": "early"}), [(None,)])
+    node.sql("GRANT seshat_keys TO shop", **ADMIN)
     for database in ("app", "postgres", "shop", "fresh"):
         same(node.sql(SCHEMAS, **{**ADMIN, "dbname": database}), [("public",)])
     node.sql("CREATE FUNCTION trap() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'ran as %', current_user; END $$", **shop)
@@ -68,33 +65,102 @@ def check_refused_accidents(node):
     contains(refusal(node, "ALTER SYSTEM SET synchronous_standby_names = ''", **ADMIN), "use sql.settings on all nodes")
     contains(refusal(node, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE t LOCATION ''", **ADMIN), "--no-tablespaces")
     contains(refusal(node, "DROP DATABASE postgres (FORCE)", **{**ADMIN, "dbname": "app"}), "canceling")
-    contains(refusal(node, "DROP ROLE seshat_readers", **ADMIN), "cannot be dropped")
     node.sql("ALTER ROLE ALL SET synchronous_commit = off", "ALTER DATABASE postgres ALLOW_CONNECTIONS false", **{**ADMIN, "dbname": "app"})
     require(lambda: node.try_sql("SHOW synchronous_commit", **ADMIN) == [("on",)], "both changes are undone")
     node.sql("ALTER ROLE ALL SET session_preload_libraries = missing", **ADMIN)
-    done(node.seshat("sql", "users"))  # it opens a new connection
+    done(node.seshat("backup", node.disk / "backup"))  # it opens new connections
     node.sql("ALTER ROLE ALL RESET session_preload_libraries", **ADMIN, options="-c session_preload_libraries=")
 
 
-def check_redis_port(node, shop):
-    operator = {**add(node, "operator", "ops"), "dbname": "postgres"}
-    contains(refusal(node, "SET ROLE postgres", **operator), "permission denied")
-    contains(refusal(node, "SELECT", **{**operator, "dbname": "site"}), "could become a superuser")
+def check_redis_port(node):
+    """It changes nothing, and the SQL that it prints works."""
+    state = lambda: node.sql("SELECT ARRAY(SELECT r::text FROM pg_authid r), ARRAY(SELECT m::text FROM pg_auth_members m)", **ADMIN)  # noqa: E731
+    before = state()
     same(node.redis("CONFIG", "SET", "sql.admin_password", "mine")[:3], b"ERR")
-    for words in ("user postgres", "member shop postgres on", "lock postgres", "remove postgres --force"):
-        refused(node.seshat("sql", *words.split()))
-    done(node.seshat("sql", "group", "staff"))
-    for grant, revoke in (("ALTER ROLE shop SUPERUSER", "ALTER ROLE shop NOSUPERUSER"),
-                          ("GRANT pg_execute_server_program TO shop", "REVOKE pg_execute_server_program FROM shop")):  # fmt: skip
-        node.sql(grant, **ADMIN)
-        contains(refused(node.seshat("sql", "user", "shop")), "rights of a superuser")
-        contains(refusal(node, "SELECT", **operator), "could become a superuser")
-        node.sql(revoke, **ADMIN)
-    node.sql("ALTER DATABASE site OWNER TO staff", "ALTER ROLE seshat_local SUPERUSER", **ADMIN)
-    contains(refusal(node, "SELECT", **{**shop, "user": "web", "dbname": "site"}), "GRANT CONNECT")
-    contains(refused(node.seshat("sql", "user", "app")), "rights of a superuser")
-    node.sql("GRANT postgres TO staff", **ADMIN)
-    contains(refused(node.seshat("sql", "member", "shop", "staff", "on")), "rights of a superuser")
+    for words in "USER app hunter2", "USER blog hunter2", "READER r shop hunter2", "OPERATOR o hunter2", "KEYS shop OFF", "REMOVE web FORCE":
+        reply = node.redis("SESHAT.SQL", *words.split()).decode()
+        assert reply.startswith("ERR nothing was done") and "hunter2" not in reply
+    same((state(), node.count("hunter2")), (before, 0))
+
+    def follow(words):
+        script = refused(node.seshat("sql", *words.split())).split("run:\n")[1]
+        script = re.sub(r"\\password (.*)", rf"ALTER ROLE \1 PASSWORD '{PASSWORD}';", script)
+        done(subprocess.run(["psql", "-X", "-v", "ON_ERROR_STOP=1", f"host={HOST} port={node.sql_port} user=postgres password={PASSWORD}"],
+                            input=script, capture_output=True, text=True, check=False))  # fmt: skip
+
+    for words in ("users", "user app", "user Blog", "reader report Blog", "operator ops", "keys Blog on", "group staff", "member report staff on",
+                  "extension pageinspect Blog", "extension pageinspect Blog update", "extension pageinspect Blog drop"):  # fmt: skip
+        follow(words)
+    blog = {"user": "Blog", "dbname": "Blog", "password": PASSWORD}
+    node.sql("CREATE TABLE t AS SELECT seshat.get('calls')", **blog)
+    same(node.sql("TABLE t", **{**blog, "user": "report"}), [("2",)])
+    contains(refusal(node, "SELECT", **{**blog, "user": "app"}), "permission denied")
+    for words in "keys Blog off", "member report staff off", "lock report", "unlock report", "remove staff --force":
+        follow(words)
+
+
+@pytest.mark.waits
+def test_the_password(start_cluster):
+    """it can be a hash in a file, no log has it, and an old one does not come back"""
+    cluster = start_cluster(1, {"sql.admin_password": "the first", "sql.settings": "log_statement = all"})
+    node, file = cluster.primary(), cluster.directory / "password"
+
+    def passwords_after_restart(**settings):
+        node.settings = {f"sql.{name}": str(value) for name, value in settings.items()}
+        cluster.write_configs()
+        restart(node)
+        cluster.primary()
+        return [each for each in ("the first", "by hand", "hashed") if node.try_sql("SELECT", **{**ADMIN, "password": each})]
+
+    assert "the first" not in node.postgres_log() + node.log.read_text()
+    [(hashed,)] = node.sql("ALTER ROLE postgres PASSWORD 'by hand'", "CREATE ROLE r PASSWORD 'hashed'",
+                           "SELECT rolpassword FROM pg_authid WHERE rolname = 'r'", **{**ADMIN, "password": "the first"})  # fmt: skip
+    same(passwords_after_restart(admin_password="the first"), ["by hand"])
+    same(node.count("was changed after sql.admin_password"), 1)
+    file.write_text(hashed + "\n")
+    same(passwords_after_restart(admin_password_file=file), ["hashed"])
+    same(passwords_after_restart(admin_password="the first"), ["hashed"])  # as on a node with the old setting
+    node.sql("ALTER ROLE postgres NOLOGIN", **{**ADMIN, "password": "hashed"})
+    require(lambda: node.try_sql("SELECT", **{**ADMIN, "password": "hashed"}), "the only superuser can log in again")
+    contains(seshat("doctor", "--sql.enabled=true", "--sql.admin_password", hashed[:-5]).stdout, "no complete SCRAM hash")
+
+
+@pytest.mark.waits
+def test_the_log(start_cluster):
+    """PostgreSQL's log has every statement of users, none of the node, and a bounded size"""
+    cluster = start_cluster(1, {"sql.settings": "log_statement = all", "sql.max_log_mb": 8})
+    node = cluster.primary()
+    statements = [*(f"SELECT {n}" for n in range(300)), "SELECT /* timeline */ 1", "/* password */ SELECT 2", f"SELECT '{'x' * 100_000}'"]
+    node.sql(*statements)
+    require(lambda: re.findall(r"\[\d+\] LOG:  statement: (.*)", node.postgres_log()) == statements, "the log has these statements")
+    for _ in range(20):
+        node.sql(f"SELECT /* {'x' * 1_000_000} */")
+    node.sql("SELECT 'the last'")
+    require(lambda: "the last" in node.postgres_log(), "the log continues")
+    assert len(node.postgres_log()) < 12 << 20 and "were lost" not in node.postgres_log()
+
+
+@pytest.mark.long
+def test_a_former_primary_drops_its_slots(start_cluster):
+    cluster = start_cluster(3, {**CALM, **WITH_ADMIN})
+    old, new = cluster.await_healthy(), cluster.replicas()[0]
+    old.sql("SELECT pg_create_physical_replication_slot('forgotten', true)", **ADMIN)
+    done(new.seshat("transfer-leader", new.id, "--timeout", 60))
+    same(cluster.await_equal("SELECT FROM pg_replication_slots WHERE slot_name = 'forgotten'", **ADMIN), [])
+    same(old.count("slot=forgotten"), 1)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_a_forgotten_slot_does_not_fill_the_disk(start_cluster):
+    settings = "wal_keep_size = 32MB; max_wal_size = 64MB; min_wal_size = 32MB"
+    node = start_cluster(1, {**WITH_ADMIN, "limits.min_free_disk_mb": 100, "sql.settings": settings}, disk_mb=900).primary()
+    node.sql("SELECT pg_create_physical_replication_slot('forgotten', true)", "CREATE TABLE t (a int)", **ADMIN)
+    for number in range(80):
+        node.sql("INSERT INTO t VALUES (1)", "SELECT pg_switch_wal()", "CHECKPOINT", **ADMIN)
+        assert number > 5 or not node.count("slot=forgotten"), "it was dropped although there is room"
+        require(lambda: int(node.superuser("SELECT sum(size) FROM pg_ls_waldir()")[0][0]) < 500 << 20 or node.superuser("CHECKPOINT"), "WAL is deleted")
+    same(node.count("slot=forgotten"), 1)
 
 
 @pytest.mark.long

@@ -104,7 +104,7 @@ class Bank:
         same({key: count for key, count in effects.items() if count != 1 or key not in rows}, {})
         same(rows - set(effects), set())
         same(primary.sql(f"SELECT id FROM accounts WHERE balance <> coalesce(seshat.get('balance:' || id)::int, {BALANCE})"), [])
-        same(primary.seshat("sql", "extension", "amcheck", "app").returncode, 0)
+        primary.superuser("CREATE EXTENSION IF NOT EXISTS amcheck", "app")
         cluster.await_equal("""SELECT (SELECT md5(string_agg(t::text, '' ORDER BY worker, number)) FROM transfers t),
             (SELECT md5(string_agg(a::text, '' ORDER BY id)) FROM accounts a), (SELECT count(*) FROM pg_extension)""")  # fmt: skip
         for node in cluster.nodes:

@@ -46,19 +46,16 @@ def startup(*words):
     return struct.pack("!I", len(body) + 4) + body
 
 
-def other_postgres(directory, version=None, lacks=None):
-    """An installation that claims another version, or lacks the files of an extension."""
+def other_postgres(directory, version):
+    """An installation that claims another version."""
     real, programs = postgres_dir(), directory / "other/bin"
     programs.mkdir(parents=True)
     for program in set(real.iterdir()) - {real / "postgres"}:
         (programs / program.name).symlink_to(program)
-    claim = f'[ "$1" = --version ] && echo "postgres (PostgreSQL) {version}" && exit\n' if version else ""
+    claim = f'[ "$1" = --version ] && echo "postgres (PostgreSQL) {version}" && exit\n'
     (programs / "postgres").write_text(f'#!/bin/sh\n{claim}exec {real}/postgres "$@"\n')
     (programs / "postgres").chmod(0o755)
     directory.chmod(0o755)
-    (directory / "other/share/extension").mkdir(parents=True)
-    for name in {"amcheck", "dblink", "pg_buffercache"} - {lacks}:
-        (directory / f"other/share/extension/{name}.control").touch()
     return str(programs)
 
 
@@ -309,17 +306,16 @@ def test_users_and_tls(start_cluster):
     require(lambda: node.try_sql("SELECT 1"), "it is open again")
     node.redis("CONFIG", "SET", "requirepass", "for-keys")
     require(lambda: node.try_sql("SELECT 1") is None, "the password for keys closes the way through SQL")
-    made = node.seshat("sql", "user", "ann", SESHAT_CLIENT_REQUIREPASS="for-keys")
-    ann = {"user": "ann", "dbname": "ann", "password": re.search(r"password: (\w+)", made.stdout)[1]}
+    ann = node.add_user("ann")
     contains(refusal(node, "SELECT seshat.get('k')", **ann), 'schema "seshat" does not exist')
     contains(refusal(node, "GET k", **{**ann, "dbname": "keys"}), "permission denied")
-    node.seshat("sql", "keys", "ann", "on", SESHAT_CLIENT_REQUIREPASS="for-keys")
+    node.superuser("GRANT seshat_keys TO ann")
     same(node.sql("CREATE TABLE t (a text)", "SELECT length(repeat('x', 100000)), seshat.get('k')", **ann), [(100000, None)])
     same(node.sql("EXISTS k", **{**ann, "dbname": "keys"}), [("0",)])
     for database in ("ann", "keys"):
         contains(refusal(node, "SELECT 1", user="ann", dbname=database, password="wrong"), "authentication failed")
     contains(refusal(node, "SELECT 1"), "password")
-    node.seshat("sql", "user", "app", SESHAT_CLIENT_REQUIREPASS="for-keys", PGPASSWORD="it's mine")
+    node.superuser("ALTER ROLE seshat_local RENAME TO app; ALTER ROLE app PASSWORD $$it's mine$$")
     same(node.sql("DELETE FROM early RETURNING *", password="it's mine"), [(1,)])
     check_connection_limit(node, ann, 3)
 
@@ -351,7 +347,7 @@ def check_connection_limit(node, user, limit):
 @pytest.mark.waits
 @pytest.mark.long
 def test_bad_installations(start_cluster):
-    """a missing, old or different PostgreSQL, and a missing extension, get clear messages"""
+    """a missing, old or different PostgreSQL gets a clear message"""
     cluster = start_cluster(3, starts=False)
     first, second, odd = cluster.nodes
 
@@ -378,12 +374,8 @@ def test_bad_installations(start_cluster):
     doctor = [SESHAT, "doctor", "--sql.enabled", "true", "--data-dir", cluster.directory / "none", "--sql.postgres_dir",
               other_postgres(cluster.directory / "b", "12.4")]  # fmt: skip
     contains(subprocess.run(doctor, capture_output=True, text=True, check=False).stdout, "12.4, which is too old")
-    cluster.directory.chmod(0o755)
-    restart_odd(postgres_dir=other_postgres(cluster.directory / "c", lacks="pg_buffercache"))
+    restart_odd()
     same(cluster.await_equal("SELECT a FROM t"), [(1,)])
-    require(lambda: "node 3 lacks the files" in first.seshat("sql", "extension", "pg_buffercache", "app").stderr,
-            "the first node has heard what node 3 lacks")  # fmt: skip
-    contains(first.seshat("sql", "extension", "amcheck", "app").stdout, "has the extension amcheck")
     replica = cluster.replicas()[0]
     clones = replica.log.read_text().count("state=cloning")
     same(replica.seshat("sql", "clone").returncode, 0)

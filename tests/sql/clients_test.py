@@ -133,8 +133,7 @@ def test_a_client_works_through_every_node(start_cluster, name):
     cluster.await_healthy()
     for node in cluster.nodes:
         user = f"{name.replace('-', '_').removeprefix('pg_')}{node.id}"
-        node.seshat("sql", "user", user, PGPASSWORD=PASSWORD).check_returncode()
-        same(node.seshat("sql", "keys", user, "on").stderr, "")
+        cluster.primary().add_user(user, "seshat_keys", password=PASSWORD)
         env = {**os.environ, "PGHOST": HOST, "PGPORT": str(node.sql_port), "PGUSER": user, "PGDATABASE": user,
                "PGPASSWORD": PASSWORD, "NODE_PATH": str(MODULES / "node_modules")}  # fmt: skip
         version = CLIENTS[name](env, cluster.directory)

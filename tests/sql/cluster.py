@@ -133,6 +133,16 @@ class Node(nodes.Node):
             cursor.execute(statement)
             return cursor.fetchall() if cursor.description is not None else None
 
+    def add_user(self, name, *roles, password=ADMIN["password"]):
+        """Creates a user with a private database of the same name. Returns how to log in."""
+        self.superuser(f"CREATE USER {name} CREATEDB PASSWORD '{password}' " + (f"IN ROLE {', '.join(roles)}" if roles else ""))
+        self.superuser(f"CREATE DATABASE {name} OWNER {name}")
+        self.superuser(f"REVOKE CONNECT ON DATABASE {name} FROM PUBLIC")
+        return {"user": name, "dbname": name, "password": password}
+
+    def postgres_log(self):
+        return "".join(file.read_text(errors="replace") for file in sorted(self.data.glob("sql/postgresql.log*"), reverse=True))
+
     def connect(self, replica=False, **parameters):
         parameters = {"user": "app", "dbname": "app", "connect_timeout": 5, **parameters}
         connection = psycopg2.connect(host=HOST, port=self.replica_port if replica else self.sql_port, **parameters)
@@ -213,8 +223,8 @@ class Cluster:
             node.stop()
         for pid in filter(None, servers):  # they end with their nodes
             eventually(lambda pid=pid: not children_of(pid), 10)
-        for log in sorted(self.directory.glob("*.log")) if error else []:
-            print(f"the end of {log.name}:\n{log.read_text(errors='replace')[-int(os.environ.get('LOG_BYTES', 2500)):]}")
+        for log in sorted([*self.directory.glob("*.log"), *self.directory.glob("*/data/sql/postgresql.log")]) if error else []:
+            print(f"the end of {log.relative_to(self.directory)}:\n{log.read_text(errors='replace')[-int(os.environ.get('LOG_BYTES', 2500)):]}")
         for disk in self._mounted:
             subprocess.run(["umount", "--lazy", disk], check=False)
         self._nowhere.close()

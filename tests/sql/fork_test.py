@@ -1,12 +1,15 @@
 """Copies of nodes with SQL, with and without `seshat fork`."""
 
+import re
 import signal
 import subprocess
 
 import pytest
 from backups import done, seshat
 
-from .cluster import require
+from .basics_test import same
+from .cluster import ADMIN, WITH_ADMIN, require
+from .copies_test import restart
 from .restores_test import ROWS, await_archive, restored, with_archive
 
 
@@ -62,3 +65,33 @@ def test_a_copy_does_not_disturb_the_archive_of_its_original(start_cluster):
     await_archive(node, archive)
     done(seshat("archive", archive))
     assert not node.own("problem") and restored(backup, archive, "latest") == [1, 3]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["restore", "fork", "recover"])
+def test_a_copy_leaves_the_outside_alone(start_cluster, how):
+    """a copy opens with many subscriptions and a prepared transaction, and runs no subscription or job until the administrator says so"""
+    settings = {**WITH_ADMIN, "sql.settings": "shared_preload_libraries = pg_cron; max_logical_replication_workers = 2; max_prepared_transactions = 1"}
+    original, staging = start_cluster(1, settings), start_cluster(1, settings, starts=False)
+    node, [copy], backup = original.primary(), staging.nodes, original.directory / "backup"
+    node.sql("CREATE EXTENSION pg_cron", "SELECT cron.schedule('* * * * *', 'SELECT'), cron.schedule('* * * * *', 'SELECT')",
+             "UPDATE cron.job SET active = jobid = 2", "SELECT pg_replication_origin_create('o' || n) FROM generate_series(1, 20) n",
+             "SELECT pg_replication_origin_advance('o' || n, '0/1') FROM generate_series(1, 20) n",
+             "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false)", "ALTER SUBSCRIPTION s ENABLE",
+             "BEGIN", "CREATE TABLE t ()", "PREPARE TRANSACTION 'open'", **ADMIN)  # fmt: skip
+    require(lambda: "apply worker" in node.postgres_log(), "the subscription runs")
+    done(node.seshat("backup", backup))
+    node.stop(signal.SIGTERM)
+    if how == "restore":
+        done(seshat("restore", backup, "--data-dir", copy.data))
+    else:
+        subprocess.run(["cp", "-a", node.data, copy.data], check=True)
+        (copy.data / "sql/postgresql.log").unlink()
+        done(seshat(how, "--config", copy.config, "--yes"))
+    copy.start()
+    state = "SELECT (SELECT subenabled FROM pg_subscription), ARRAY(SELECT active FROM cron.job ORDER BY jobid), current_setting('max_logical_replication_workers')"
+    same((staging.primary().sql(state, **ADMIN), "apply worker" in copy.postgres_log()), ([(False, [False, False], "2")], False))
+    copy.sql(*re.findall(r'undo="(.*?)"', copy.log.read_text()), "COMMIT PREPARED 'open'", **ADMIN)
+    require(lambda: "apply worker" in copy.postgres_log(), "the subscription runs again")
+    restart(copy)
+    same(staging.primary().sql(state, **ADMIN), [(True, [False, True], "2")])

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import itertools
 import os
 import shlex
 import signal
@@ -9,15 +10,15 @@ import subprocess
 import threading
 from pathlib import Path
 
+import psycopg2
 import pytest
 from nodes import newest_cluster_version
 from resp import Connection, plain
 
-from .administrator_test import SCHEMAS, TABLES
 from .basics_test import contains, refusal, same
-from .cluster import ADMIN, SESHAT, WITH_ADMIN, Cluster, postgres_dir, require
+from .cluster import ADMIN, HOST, SESHAT, WITH_ADMIN, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
-from .users_test import PASSWORD, add
+from .users_test import PASSWORD
 
 LAST_RELEASE = os.environ.get("SESHAT_LAST_RELEASE")
 needs_last_release = pytest.mark.skipif(not LAST_RELEASE, reason="run it with `make upgrade-test`")
@@ -248,35 +249,73 @@ def test_upgrade(start_cluster):
     same(check(cluster).redis("AUTH", "ann", "secret"), b"OK")
 
 
+def make_old_roles(node):
+    """Returns the names of all roles that have the password."""
+    for words in ("user app", "user shop", "user gone", "reader report shop", "operator ops", "group staff", "member app staff on",
+                  "extension earthdistance shop"):  # fmt: skip
+        done(subprocess.run([LAST_RELEASE, "sql", *words.split(), "--addr", f"{HOST}:{node.port}"], env={"PGPASSWORD": PASSWORD},
+                            capture_output=True, text=True, check=False))  # fmt: skip
+    login = lambda user, dbname=None: {"user": user, "dbname": dbname or user, "password": PASSWORD}  # noqa: E731
+    node.sql("CREATE TABLE places AS SELECT ll_to_earth(1, 2)", "CREATE DATABASE shared", "GRANT CONNECT ON DATABASE shared TO staff", **login("shop"))
+    [(stand_in,)] = node.sql("SET ROLE NONE", f"ALTER ROLE SESSION_USER PASSWORD '{PASSWORD}'", "SELECT session_user", **login("ops", "shop"))
+    # From version 16 on:
+    node.try_sql(f"CREATE USER helper PASSWORD '{PASSWORD}'", **login("shop"))
+    node.try_sql(f"CREATE USER stray PASSWORD '{PASSWORD}'", **login("gone"))
+    node.try_sql("CREATE ROLE middle CREATEROLE", "GRANT middle TO shop", "SET ROLE middle", f"CREATE USER orphan PASSWORD '{PASSWORD}'",
+                 "CREATE ROLE postgres", "RESET ROLE", "DROP ROLE middle", **login("shop"))  # fmt: skip
+    node.superuser("ALTER ROLE gone NOLOGIN")
+    return ["app", "shop", "gone", "report", "ops", "helper", "stray", "orphan", "web", stand_in]
+
+
+def allowed(node, users):
+    """What each user can do in each database."""
+    statements = ("SELECT", "TABLE public.places", "BEGIN READ WRITE; DELETE FROM public.places; ROLLBACK; SELECT", "SELECT seshat.get('k')",
+                  "TABLE pg_authid", "SET ROLE shop; SELECT")  # fmt: skip
+    found = set()
+    for user, database in itertools.product(users, ("postgres", "template1", "app", "shop", "shared", "site", "later")):
+        with contextlib.suppress(psycopg2.Error), contextlib.closing(node.connect(user=user, dbname=database, password=PASSWORD)) as client:
+            for statement in statements:
+                with contextlib.suppress(psycopg2.Error):
+                    client.cursor().execute(statement)
+                    found.add((user, database, statement))
+                client.cursor().execute("ROLLBACK")
+    return found
+
+
 @pytest.mark.long
 @needs_last_release
-def test_users_of_the_last_release(start_cluster):
-    """users, their extensions and their keys work after an upgrade and on the way back, and unused databases have no schema"""
+@pytest.mark.parametrize("has_administrator", [False, True])
+def test_users_of_the_last_release(start_cluster, has_administrator):
+    """after the upgrade and on the way back, each role can do what it could before, but an operator only in `postgres`"""
     cluster = start_cluster(1, starts=False)
-    node, old = cluster.nodes[0], LAST_RELEASE
-    node.command[0] = old
+    node = cluster.nodes[0]
+    node.command[0] = LAST_RELEASE
     node.start()
-    app, shop = add(cluster.primary(), "user", "app"), add(node, "user", "shop")
-    logins = [shop, add(node, "reader", "report", "shop"), {**add(node, "operator", "ops"), "dbname": "shop"}]
-    done(node.seshat("sql", "extension", "earthdistance", "shop"))
-    node.sql("CREATE TABLE places AS SELECT ll_to_earth(1, 2)", **shop)
-    node.try_sql("CREATE ROLE middle CREATEROLE", "GRANT middle TO shop", "SET ROLE middle", f"CREATE ROLE orphan LOGIN PASSWORD '{PASSWORD}'",
-                 "CREATE ROLE postgres", "RESET ROLE", "DROP ROLE middle", **shop)  # from version 16 on  # fmt: skip
-    for count, (program, *flags) in enumerate([(SESHAT, "--cluster.auto_upgrade=false"), (old,), (SESHAT,), (SESHAT,)], 1):
-        if count == 4:
-            require(lambda: node.count("version has risen"), "the version has risen")
-            node.settings.update(WITH_ADMIN)
-            cluster.write_configs()
+    users = make_old_roles(cluster.primary())
+
+    def run(program, *flags, **settings):
+        node.settings.update(settings)
+        cluster.write_configs()
         node.command = [program, "--config", node.config, *flags]
         restart(node)
-        same([cluster.primary().sql("SELECT count(*) FROM public.places", **login) for login in logins], [[(1,)]] * 3)
-        same(node.sql("SELECT seshat.at_commit('INCR', 'starts')", "SELECT seshat.get('starts')::int", **app), [(count,)])
-    node.sql("CREATE DATABASE fresh TEMPLATE template0", **shop)
-    same([node.sql(SCHEMAS, **{**ADMIN, "dbname": name}) for name in ("shop", "fresh", "template1")], [[("public",)]] * 3)
-    same(node.sql(TABLES, **app), [])
-    refusal(node, "SELECT", **{**ADMIN, "user": "orphan"})
-    contains(refusal(node, "CREATE ROLE another", **shop), "permission denied")
-    contains(refusal(node, "DROP EXTENSION earthdistance CASCADE", **shop), "must be owner")
+        cluster.primary()
+
+    if has_administrator:
+        run(LAST_RELEASE, **WITH_ADMIN)
+        node.sql(f"CREATE USER web PASSWORD '{PASSWORD}'", "CREATE DATABASE site", **ADMIN)
+    before = allowed(node, users)
+    assert {("report", "shop", "TABLE public.places"), ("app", "shared", "SELECT"), ("ops", "shop", "SELECT")} <= before
+    expected = {each for each in before if each[0] != "ops" or each[1] == "postgres"}
+    for program, flags, rights in (SESHAT, ["--cluster.auto_upgrade=false"], expected), (LAST_RELEASE, [], before), (SESHAT, [], expected):
+        run(program, *flags)
+        same(allowed(node, users), rights)
+    node.sql("CREATE DATABASE later", user="shop", dbname="shop", password=PASSWORD)
+    run(SESHAT, **WITH_ADMIN)
+    same({each[:2] for each in allowed(node, users) ^ expected}, {("shop", "later")})
+    contains(refusal(node, "CREATE ROLE another", user="shop", dbname="shop", password=PASSWORD), "permission denied")
+    node.sql("REVOKE seshat_operator FROM ops", **ADMIN)
+    node.sql("SELECT", user="ops", dbname="template1", password=PASSWORD)
+    same(node.count("repaired"), 0)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 // seshat/cli/copies.hpp - `seshat relocate` and `seshat fork`: say whether a data directory under a
 // new name has moved, or is a copy (cluster/copies.hpp).
 //
-// Both change only the directory's identity, in one write, and contact no other node.
+// Both change the directory's identity in one write, and contact no other node.
 //
 // Threads: any; they block on the disk.
 #ifndef SESHAT_CLI_COPIES_HPP
@@ -144,7 +144,10 @@ inline Result<void> check_fork_members(const StoppedNodeSummary& node,
     out << "Nothing was changed. To do this, repeat the command with --yes.\n";
     return kRefused;
   }
-  Result<void> result = rewrite_identity(node->data_dir, change->identity);
+  Result<void> result;
+  if (name == "fork")
+    result = postgres::mark_database_as_copy(node->data_dir, change->identity.cluster_id);
+  if (result) result = rewrite_identity(node->data_dir, change->identity);
   if (result) result = backup::chown_to_directory_owner(node->data_dir);
   if (!result) return refuse(result.error().text);
   out << "Done. Start the node with these settings.\n";

@@ -19,11 +19,13 @@
 #include <string>
 
 #include "seshat/backup/disk_file.hpp"
+#include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/kv/leader_clock.hpp"
+#include "seshat/sql/postgres/home.hpp"
 #include "seshat/store/stopped_node.hpp"
 
 namespace seshat::cli {
@@ -277,7 +279,9 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
     return kRefused;
   }
   out.flush();
-  const Result<StoppedNodeSummary> node = recover_stopped_node(data_dir, RecoveryMode::kNewCluster);
+  const Result<void> marked = postgres::mark_database_as_copy(data_dir, random_hex(32));
+  const Result<StoppedNodeSummary> node =
+      marked ? recover_stopped_node(data_dir, RecoveryMode::kNewCluster) : marked.error();
   if (!node) {
     err << "seshat recover: " << node.error().text << "\n";
     return kRefused;

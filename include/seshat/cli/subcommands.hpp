@@ -287,30 +287,15 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .argument_placeholder = "ACTION",
      .takes_force_flag = true,
      .is_sql = true,
-     .summary = "show and administer the PostgreSQL servers of the cluster",
+     .summary = "show the PostgreSQL servers of the cluster",
      .details =
-         "  seshat sql status                   the server of each node, and its problems\n"
-         "  seshat sql users                    list the users\n"
-         "  seshat sql user NAME                a user with a database of the same name\n"
-         "  seshat sql reader NAME DATABASE     a user that may only read that database\n"
-         "  seshat sql operator NAME            a user for all databases, who can end any query\n"
-         "  seshat sql keys NAME on|off         whether that user may read and change all keys\n"
-         "  seshat sql group NAME               a role that can't log in\n"
-         "  seshat sql member NAME GROUP on|off whether NAME has the rights of that group or user\n"
-         "  seshat sql lock NAME                end its sessions, and refuse new ones\n"
-         "  seshat sql unlock NAME              let it log in again\n"
-         "  seshat sql remove NAME              with --force, this deletes its data, too\n"
-         "  seshat sql extension NAME DATABASE  install an extension, if all nodes have its files\n"
-         "  seshat sql extension NAME DATABASE update|drop\n"
-         "  seshat sql log [COUNT]              the last COUNT records of the WAL (default: 20)\n"
-         "  seshat sql clone                    the node that is asked copies the database again\n"
+         "  seshat sql status        the server of each node, and its problems\n"
+         "  seshat sql log [COUNT]   the last COUNT records of the WAL (default: 20)\n"
+         "  seshat sql clone         the node that is asked copies the database again\n"
          "\n"
-         "`user`, `reader` and `operator` take the password from "
-         "PGPASSWORD in the environment, or\n"
-         "else make one and print it. For an existing user, they change the password. As soon as\n"
-         "one user has a password, all clients need one. `seshat backup` copies the SQL database.\n"
-         "For everything else, set sql.admin_password, and connect as the superuser postgres.\n"
-         "Put -- before a name that begins with a dash."},
+         "`seshat backup` copies the SQL database. For roles and extensions, set\n"
+         "sql.admin_password, and connect as the superuser postgres. The actions of release 1.2,\n"
+         "such as `user NAME` and `remove NAME --force`, print the SQL that replaces them."},
     {.name = "trace",
      .resp_command = "SESHAT.TRACE",
      .argument_placeholder = "COMMAND",

@@ -28,6 +28,7 @@
 
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
+#include "seshat/base/scram.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/peer_security.hpp"
@@ -84,6 +85,7 @@ class CredentialsLoader {
   void load_and_validate(const FileValidator& check_acl_file) {
     load_certificates();
     load_cluster_secrets();
+    if (config_.sql.enabled) load_sql_admin_password();
     check_peer_port_protection();
     check_data_dir();
     check_for_data_in_subfolder();
@@ -247,6 +249,31 @@ class CredentialsLoader {
       }
     }
     warn_if_others_can_read(setting_name, path);
+  }
+
+  // Copies the first line of sql.admin_password_file to sql.admin_password, and checks the password.
+  void load_sql_admin_password() {
+    const std::string& path = config_.sql.admin_password_file;
+    std::string& password = config_result_.config.sql.admin_password;
+    const std::string setting_name =
+        path.empty() ? "sql.admin_password" : "sql.admin_password_file";
+    const auto refuse = [&](const char* reason) {
+      config_result_.problems.push_back(make_diagnostic(setting_name, "", reason));
+    };
+    if (!path.empty()) {
+      if (!password.empty()) return refuse("must not be set together with sql.admin_password");
+      const std::string text = read_credential_file(setting_name, path);
+      password = text.substr(0, text.find_first_of("\r\n"));
+      if (password.empty() && !text.empty()) return refuse("its first line is empty");
+      warn_if_others_can_read(setting_name, path);
+    }
+    if (password.starts_with(kScramPrefix) && !is_scram_hash(password))
+      return refuse("is no complete SCRAM hash; in a shell, put it in single quotes");
+    if (std::ranges::any_of(password, [](char c) { return (c & 0x80) != 0; }))
+      config_result_.warnings.push_back(
+          make_diagnostic(setting_name, "",
+                          "has characters beyond ASCII, some of which clients change. If the login "
+                          "fails, give its SCRAM hash"));
   }
 
   // Returns a diagnostic for `setting_name` that names the file, variable or flag that set it.

@@ -395,7 +395,9 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_setting<&Config::Sql::enabled>("sql.enabled",
                                           "run PostgreSQL, replicated by the cluster"),
     define_secret<&Config::Sql::admin_password>(
-        "sql.admin_password", "the password of the superuser postgres; the same on all nodes"),
+        "sql.admin_password", "the password of the superuser postgres, or its SCRAM hash"),
+    define_optional_text<&Config::Sql::admin_password_file>("sql.admin_password_file",
+                                                            "a file that contains it"),
     define_setting<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
                                        SettingType::kListenAddress, "--sql-addr"),
     define_optional_text<&Config::Sql::replica_addr>("sql.replica_addr",

@@ -43,7 +43,6 @@ inline constexpr auto kReservedSqlSettings =
                                      "logging_collector",
 
                                      "max_replication_slots",
-                                     "max_slot_wal_keep_size",
                                      "max_wal_senders",
                                      "password_encryption",
                                      "port",
@@ -68,6 +67,8 @@ inline constexpr auto kUnsupportedSettingPrefixes =
          {"log_hostname", "the node logs the addresses of clients"},
          {"log_rotation_", "use sql.max_log_mb"},
          {"max_connections", "use sql.max_connections"},
+         {"max_slot_wal_keep_size",
+          "the node drops a slot that keeps more WAL than the disk has free"},
          {"max_standby_", "use sql.max_replica_delay_ms"},
          {"primary_slot_name", "replicas get their WAL from Raft"},
          {"reserved_connections", "use sql.max_connections"},

@@ -177,7 +177,8 @@ struct Config {
     // The OS user that runs PostgreSQL. If empty, "postgres" is tried first, and then "nobody".
     std::string user;
     std::string admin_password;  // of the superuser `postgres`; empty: no superuser may log in
-    std::string settings;        // PostgreSQL settings, as "name = value; name = value"
+    std::string admin_password_file;
+    std::string settings;  // PostgreSQL settings, as "name = value; name = value"
     // Whether `seshat restore` supplies the SQL data; not a setting.
     bool is_restored_from_backup = false;
     friend bool operator==(const Sql&, const Sql&) = default;

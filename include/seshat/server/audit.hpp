@@ -33,12 +33,7 @@ inline std::string redacted_arguments(std::string_view command_name, Args args) 
        i < args.size() && text.size() < kMaxLoggedBytes; ++i) {
     bool is_secret = command_name == "acl|setuser" && args[i].find_first_of("><#!") != args[i].npos;
     if (command_name == "config|set" && i % 2 == 1) is_secret = may_be_secret_setting(args[i - 1]);
-    if (command_name == "seshat.sql" && i > 2) {
-      constexpr std::array kSubcommandsWithoutPassword = {"keys", "member", "remove", "extension"};
-      const bool is_database_name = to_lower(args[1]) == "reader" && i == 3 && args.size() == 5;
-      is_secret = !is_database_name &&
-                  std::ranges::count(kSubcommandsWithoutPassword, to_lower(args[1])) == 0;
-    }
+    if (command_name == "seshat.sql" && i > 2) is_secret = true;  // a password for release 1.2
     text.append(text.empty() ? "" : " ") +=
         is_secret ? "(hidden)" : args[i].substr(0, kMaxLoggedBytes);
   }

@@ -46,6 +46,7 @@ class Postgres {
   enum class FailureCause : std::uint8_t {
     kOther,
     kBackendCrash,    // one process has crashed, and the server can recover
+    kNeedsRepair,     // the next start as the primary cures it
     kDataCorruption,  // the server's files are damaged
   };
   // The state of the PostgreSQL server, as poll() reports it.

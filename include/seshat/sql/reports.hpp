@@ -77,7 +77,6 @@ struct PostgresReport {
   Lsn wal_lsn = 0;                     // WAL position replayed; on the primary, the end of the WAL
   std::uint64_t replay_lag_bytes = 0;  // size of the committed WAL that is not replayed yet
   std::string version = {};            // PostgreSQL version
-  std::string extensions = {};         // extensions whose files are installed, separated by spaces
   std::string locales = {};            // installed locales, separated by spaces
 
   friend bool operator==(const PostgresReport&, const PostgresReport&) = default;

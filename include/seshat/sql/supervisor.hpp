@@ -215,7 +215,8 @@ class PostgresSupervisor {
     is_data_dir_damaged_ =
         is_data_dir_damaged_ || (cause == Postgres::FailureCause::kDataCorruption &&
                                  consecutive_failure_count_ >= kFailuresBeforeReclone);
-    if (cause == Postgres::FailureCause::kBackendCrash &&
+    if ((cause == Postgres::FailureCause::kBackendCrash ||
+         cause == Postgres::FailureCause::kNeedsRepair) &&
         consecutive_failure_count_ < kFailuresBeforeFailover)
       return;
     leadership_cooldown_until_ms_ = now_ms_ + kLeadershipCooldownMs;

@@ -636,7 +636,7 @@ inline constexpr auto kCommands = std::to_array<Command>({
      .summary = "Builds a snapshot of every group on this node"},
     {.name = "seshat.sql", .arity = -2, .flags = kClusterAdminFlags | kNoMulti | kSkipSlowlog,
      .group = "server", .since = "1.0.0", .complexity = "Depends on the action",
-     .summary = "Shows and administers the PostgreSQL servers of the cluster",
+     .summary = "Shows the PostgreSQL servers of the cluster",
      .syntax = "action [argument...]", .kind = CommandKind::kSql},
     {.name = "seshat.status", .local = &show_status, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",

@@ -32,6 +32,8 @@ namespace seshat::postgres {
 // because only the node can reach PostgreSQL's socket, and the node refuses clients that log in
 // with this name.
 inline constexpr std::string_view kSuperuserName = "seshat_admin";
+// The pseudo-database in which SQL clients send Redis commands.
+inline constexpr std::string_view kRedisPseudoDatabase = "keys";
 
 // Formats a WAL position as PostgreSQL does: "16/B374D848".
 [[nodiscard]] inline std::string format_lsn(sql::Lsn position) {
@@ -112,6 +114,40 @@ class PgMessageReader {
   std::string_view unread_bytes_;
 };
 
+// Returns the settings for the node's own sessions. They override those of roles and databases.
+[[nodiscard]] inline pgwire::StartupParameters own_session_settings(const PostgresHome& home) {
+  pgwire::StartupParameters settings = {
+      {"client_encoding", "SQL_ASCII"},
+      {"default_transaction_isolation", "read committed"},
+      {"default_transaction_read_only", "off"},
+      {"idle_in_transaction_session_timeout", "0"},
+      {"idle_session_timeout", "0"},
+      {"local_preload_libraries", ""},
+      {"lock_timeout", "0"},
+      // The node's queries would crowd the users' out of the log.
+      {"log_duration", "off"},
+      {"log_min_duration_statement", "-1"},
+      {"log_statement", "none"},
+      {"pgaudit.log", "none"},
+      {"post_auth_delay", "0"},
+      {"role", "none"},
+      {"session_preload_libraries", ""},
+      {"session_replication_role", "replica"},  // no event triggers
+      {"search_path", "pg_catalog, pg_temp"},
+      {"standard_conforming_strings", "on"},
+      {"statement_timeout", "0"},
+      {"synchronous_commit", "on"}};
+  if (home.major_version() >= 17)
+    settings.insert({{"event_triggers", "off"}, {"transaction_timeout", "0"}});
+  return settings;
+}
+
+// Returns whether an error of the node's own login or query shows that a superuser has changed the
+// node's role or the database `postgres`.
+[[nodiscard]] inline bool is_lockout(std::string_view sqlstate) {
+  return sqlstate == "28000" || sqlstate == "3D000" || sqlstate == "42501" || sqlstate == "55000";
+}
+
 // Seshat's own blocking connection to a PostgreSQL server, as the superuser.
 class Connection {
  public:
@@ -122,52 +158,30 @@ class Connection {
     std::string database = "postgres";
     bool is_for_replication = false;
     std::chrono::milliseconds timeout = {};  // timeout for each answer; 0: none
-    std::uint32_t major_version = 0;  // the server's major version; required for user databases
   };
 
-  // Connects as the superuser. Overrides any session defaults that the database's owner has set.
+  // Connects as the superuser. Overrides any session defaults that others have set.
   // `sqlstate_out` receives the SQLSTATE if the server refuses.
   [[nodiscard]] static Result<std::unique_ptr<Connection>> open(
       const PostgresHome& home, const Options& options, std::string* sqlstate_out = nullptr) {
     Result<std::shared_ptr<Socket>> socket = home.connect(options.port);
     if (!socket) return socket.error();
     auto connection = std::make_unique<Connection>(*std::move(socket));
-    pgwire::StartupParameters parameters = {
-        {"user", std::string(kSuperuserName)},
-        {"database", options.database},
-        {"application_name", "seshat"},
-        {"client_encoding", "SQL_ASCII"},
-        {"default_transaction_isolation", "read committed"},
-        {"default_transaction_read_only", "off"},
-        {"idle_in_transaction_session_timeout", "0"},
-        {"idle_session_timeout", "0"},
-        {"local_preload_libraries", ""},
-        {"lock_timeout", "0"},
-        // The node's queries would crowd the users' out of the log.
-        {"log_duration", "off"},
-        {"log_min_duration_statement", "-1"},
-        {"log_statement", "none"},
-        {"pgaudit.log", "none"},
-        {"post_auth_delay", "0"},
-        {"role", "none"},
-        {"session_preload_libraries", ""},
-        {"session_replication_role", "replica"},  // no event triggers
-        {"search_path", "pg_catalog, pg_temp"},
-        {"standard_conforming_strings", "on"},
-        {"statement_timeout", "0"},
-        {"synchronous_commit", "on"}};
+    pgwire::StartupParameters parameters = own_session_settings(home);
+    parameters.insert({{"user", std::string(kSuperuserName)},
+                       {"database", options.database},
+                       {"application_name", "seshat"}});
     if (options.is_for_replication) parameters["replication"] = "true";
-    if (options.major_version >= 17) parameters["transaction_timeout"] = "0";
     constexpr std::chrono::seconds kHandshakeTimeout{15};
     connection->socket().set_timeout(kHandshakeTimeout);
     Result<Rows> startup_result =
         connection->send_and_read_rows(pgwire::encode_startup_message(parameters));
-    if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
-    if (startup_result && options.major_version != 0) {
+    if (startup_result && !options.is_for_replication && options.database != kRedisPseudoDatabase) {
       startup_result = connection->query(
-          "SELECT set_config(name, boot_val, false) FROM pg_settings WHERE source IN ('database', "
-          "'global')");
+          "SELECT set_config(name, boot_val, false) FROM pg_show_all_settings() WHERE source IN "
+          "('global', 'database', 'user', 'database user')");
     }
+    if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
     if (!startup_result) return startup_result.error();
     connection->socket().set_timeout(options.timeout);
     return connection;

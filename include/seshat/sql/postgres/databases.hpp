@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/sql/postgres/databases.hpp - opens the primary's databases, and sets up Seshat's objects.
+// seshat/sql/postgres/databases.hpp - opens the primary's databases, and installs or repairs Seshat's objects.
 //
-// Upgrades commit without waiting for the Raft log. If a failover loses an upgrade, the next
-// primary repeats it.
+// Repairs commit without waiting for the Raft log. If a failover loses one, the next primary
+// repeats it.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_SQL_POSTGRES_DATABASES_HPP
@@ -12,8 +12,10 @@
 #include <cstdint>
 #include <memory>
 #include <string>
+#include <string_view>
 #include <thread>
 
+#include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
@@ -21,13 +23,15 @@
 
 namespace seshat::postgres {
 
-// Opens a connection to the local PostgreSQL. Commits on this connection do not wait for
-// replication.
+// Opens a connection to the local PostgreSQL. Its commits do not wait for replication, and its
+// statements wait only briefly for locks.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(
-    const PostgresHome& home) {
-  auto control_connection = Connection::open(home, {.timeout = std::chrono::seconds(15)});
+    const PostgresHome& home, std::string* sqlstate_out = nullptr) {
+  auto control_connection =
+      Connection::open(home, {.timeout = std::chrono::seconds(15)}, sqlstate_out);
   if (!control_connection) return control_connection;
-  if (Result<void> result = (*control_connection)->execute("SET synchronous_commit = local");
+  if (Result<void> result =
+          (*control_connection)->execute("SET synchronous_commit = local; SET lock_timeout = '2s'");
       !result)
     return result.error();
   return control_connection;
@@ -62,58 +66,95 @@ namespace seshat::postgres {
   return Error{"the database " + options.database + " can't be opened: " + result.error().text};
 }
 
+// Runs `work`, which returns Result<void>, and commits unless it has failed.
+template <class Work>
+[[nodiscard]] Result<void> in_transaction(Connection& connection, Work work) {
+  Result<void> result = connection.execute(
+      "BEGIN; SET LOCAL synchronous_commit = local; SET LOCAL lock_timeout = '2s'");
+  if (result) result = work();
+  const Result<void> ended = connection.execute(result ? "COMMIT" : "ROLLBACK");
+  return result ? ended : result;
+}
+
+// Stores `fact` in a table of the database `postgres` that only superusers can read, and that dumps
+// leave out. Returns false if the table already has it.
+[[nodiscard]] inline Result<bool> record_once(Connection& connection, const std::string& fact) {
+  const auto rows = connection.query(
+      "CREATE SCHEMA IF NOT EXISTS information_schema; CREATE TABLE IF NOT EXISTS "
+      "information_schema.seshat_facts (fact text PRIMARY KEY); INSERT INTO "
+      "information_schema.seshat_facts VALUES (" +
+      quote_sql(fact) + ") ON CONFLICT DO NOTHING RETURNING 1");
+  return rows ? Result<bool>(!rows->empty()) : rows.error();
+}
+
 // Returns whether the database has Seshat's schema. A user's schema of that name does not count.
 [[nodiscard]] inline Result<bool> has_schema(Connection& connection) {
-  const auto rows = connection.query(
-      "SELECT obj_description(oid, 'pg_namespace') FROM pg_namespace WHERE nspname = 'seshat' AND "
-      "nspowner = 10");
-  if (!rows) return rows.error();
-  if (rows->empty() || parse_uint_or_zero(rows->front().at(0)) <= kSchemaVersion)
-    return !rows->empty();
-  return Error{"a newer version of seshat has upgraded the schema: use that version"};
+  const auto rows =
+      connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery));
+  return rows ? Result<bool>(!rows->empty()) : rows.error();
 }
 
-// Adjusts the database to this release. Call it before clients enter. A database from an older
-// backup loses Seshat's schema if it does not use it.
-[[nodiscard]] inline Result<void> upgrade_database(Connection& connection) {
-  const Result<bool> has_it = has_schema(connection);
-  const auto languages = has_it
-                             ? connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'")
-                             : has_it.error();
+// Returns `script`, after a statement that gives it the setting seshat.objects.
+[[nodiscard]] inline std::string with_own_objects(std::string_view script) {
+  return ("SELECT WHERE set_config('seshat.objects', ARRAY" + std::string(kOwnObjectsQuery) +
+          "::text, true) IS NULL; ")
+      .append(script);
+}
+
+// Installs Seshat's schema again, and keeps the result only if it differs. Logs what happens.
+inline void repair_schema(Connection& connection, const Logger& logger) {
+  Connection::Row before, after;  // the description, and the database's name
+  const auto describe = [&](Connection::Row& row) {
+    const auto rows =
+        connection.query(with_own_objects(kDescribeSchemaQuery) + "; SELECT current_database()");
+    if (rows) row = {rows->at(0).at(0), rows->at(1).at(0)};
+    return rows ? Result<void>() : rows.error();
+  };
+  const Result<void> repaired = in_transaction(connection, [&] {
+    Result<void> result = describe(before);
+    if (result)
+      result = connection.execute("SET LOCAL client_min_messages = error; " +
+                                  with_own_objects(kInstallSchemaSql));
+    if (result) result = describe(after);
+    return result && before == after ? connection.execute("ROLLBACK AND CHAIN") : result;
+  });
+  const std::string database = before.empty() ? "" : before.back();
+  if (!repaired)
+    logger.warn("can't check the schema seshat",
+                {{"database", database}, {"reason", repaired.error().text}});
+  if (repaired && before != after)
+    logger.warn("repaired the schema seshat", {{"database", database}});
+}
+
+// Runs kAdjustPrivilegesSql, unless the administrator has dropped PL/pgSQL.
+[[nodiscard]] inline Result<void> adjust_privileges(Connection& connection) {
+  const auto languages = connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'");
   if (!languages) return languages.error();
-  if (languages->empty()) return {};  // the administrator has dropped it, and the schema with it
-  std::string script = "SET LOCAL synchronous_commit = local; " + std::string(kAdjustPrivilegesSql);
-  if (*has_it) script.append(kHideTablesSql).append(kDropUnusedSchemaSql);
-  return connection.execute(script);
+  if (languages->empty()) return {};
+  return in_transaction(connection, [&] { return connection.execute(kAdjustPrivilegesSql); });
 }
 
-// Upgrades the roles and template0. Their version is stored with COMMENT ON ROLE: 3 is that of
-// release 1.1, and 4 has no schema in template0.
-[[nodiscard]] inline Result<void> upgrade_roles_and_template0(const PostgresHome& home,
-                                                              Connection& control_connection) {
-  const auto row = control_connection.query_row(
-      "SELECT shobj_description('seshat_keys'::regrole, 'pg_authid'), (SELECT oid FROM pg_database "
-      "WHERE datname = 'template0')",
-      2);
-  if (!row) return row.error();
-  const std::uint64_t version = parse_uint_or_zero((*row)[0]);
-  if (version >= 4) return {};
-  Result<void> result = control_connection.execute(version < 3 ? kCreateRolesSql : "");
+// Adjusts the privileges in template0 unless that was done. Any user can copy that database.
+[[nodiscard]] inline Result<void> adjust_template0(const PostgresHome& home,
+                                                   Connection& control_connection) {
+  const auto rows = control_connection.query(
+      "SELECT oid FROM pg_database d WHERE datname = 'template0' AND NOT EXISTS (SELECT FROM "
+      "pg_shdepend JOIN pg_proc p ON p.oid = objid WHERE dbid = d.oid AND proname = "
+      "'pg_logical_emit_message')");
+  if (!rows) return rows.error();
+  if (rows->empty()) return {};
   const auto connection =
-      result ? open_database_by_oid(home, control_connection, parse_uint_or_zero((*row)[1]), {})
-             : result.error();
-  if (!connection || !*connection) return connection ? result : connection.error();
-  if (result = upgrade_database(**connection); !result) return result;
-  return control_connection.execute(
-      "ALTER DATABASE template0 ALLOW_CONNECTIONS false; COMMENT ON ROLE seshat_keys IS '4'");
+      open_database_by_oid(home, control_connection, parse_uint_or_zero(rows->front().at(0)), {});
+  if (!connection) return connection.error();
+  const Result<void> adjusted = *connection ? adjust_privileges(**connection) : Result<void>();
+  return adjusted ? control_connection.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS false")
+                  : adjusted;
 }
 
 // Creates Seshat's schema in the database `oid` if it is missing, and waits until this node's server has it.
-[[nodiscard]] inline Result<void> ensure_schema(const PostgresHome& home, std::uint64_t oid,
-                                                std::uint32_t major_version) {
+[[nodiscard]] inline Result<void> ensure_schema(const PostgresHome& home, std::uint64_t oid) {
   const auto connect = [&](UnixSocketPort port) {
-    const Connection::Options options{port, "postgres", false, std::chrono::seconds(15),
-                                      major_version};
+    const Connection::Options options{port, "postgres", false, std::chrono::seconds(15)};
     auto connection = Connection::open(home, options);
     if (connection) connection = open_database_by_oid(home, **connection, oid, options);
     if (connection && !*connection) connection = Error{"the database was dropped"};
@@ -124,10 +165,9 @@ namespace seshat::postgres {
   if (exists && !*exists) {
     const auto primary = connect(UnixSocketPort::kPrimary);
     if (!primary) return primary.error();
-    // nextval() marks the schema as used. The script fails if another session is faster.
-    Result<void> created =
-        (*primary)->execute(std::string(kCreateSchemaSql).append(kHideTablesSql) +
-                            "SELECT nextval('seshat.outbox_ids')");
+    // Release 1.2 drops a schema whose sequence is unused. The script fails if another session is faster.
+    Result<void> created = (*primary)->execute(with_own_objects(kInstallSchemaSql) +
+                                               "SELECT nextval('seshat.outbox_ids')");
     if (exists = has_schema(**primary); exists && !*exists) return created;
     for (int i = 0; i < 150 && (exists = has_schema(**local)) && !*exists; ++i)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));

@@ -21,6 +21,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <atomic>
 #include <cstdint>
 #include <memory>
 #include <optional>
@@ -45,6 +46,10 @@ enum class UnixSocketPort : std::uint16_t {
   kRedisKeys = 5433,
   kPrimary = 5434
 };
+
+// Marks a database that was restored, recovered or forked, until its first primary has disabled
+// what would reach the outside world (sql/server/upkeep.hpp). It has an id of that event.
+inline constexpr std::string_view kCopyMarkerFile = "data/seshat-is-copy";
 
 // The directory <data_dir>/sql, which holds all files and sockets of this node's PostgreSQL.
 class PostgresHome : public Directory {
@@ -89,6 +94,10 @@ class PostgresHome : public Directory {
   }
   [[nodiscard]] int lock_fd() const { return lock_file_.fd(); }
 
+  // Returns the major version of the cluster's PostgreSQL, or 0 if that is not known yet.
+  [[nodiscard]] std::uint32_t major_version() const { return *major_version_; }
+  void set_major_version(std::uint32_t version) { *major_version_ = version; }
+
  private:
   explicit PostgresHome(Directory directory)
       : Directory(std::move(directory)),
@@ -100,7 +109,23 @@ class PostgresHome : public Directory {
   std::string path_for_subprocess_;
   // Holds the exclusive flock() after try_lock() has succeeded.
   FileHandle lock_file_;
+  std::unique_ptr<std::atomic<std::uint32_t>> major_version_ =
+      std::make_unique<std::atomic<std::uint32_t>>();
 };
+
+// Writes kCopyMarkerFile if the node in `data_dir` has an SQL database.
+[[nodiscard]] inline Result<void> mark_database_as_copy(const std::string& data_dir,
+                                                        const std::string& id) {
+  struct ::stat status{};
+  if (::lstat((data_dir + "/sql/data").c_str(), &status) != 0 ||
+      ::stat((data_dir + "/sql").c_str(), &status) != 0)
+    return {};
+  const auto owner =
+      ::geteuid() == 0 ? std::optional(OsAccount{status.st_uid, status.st_gid}) : std::nullopt;
+  const Result<Directory> home = Directory::open(data_dir + "/sql", owner);
+  return home ? home->write_file_atomically(std::string(kCopyMarkerFile), id, Directory::Sync::kYes)
+              : home.error();
+}
 
 }  // namespace seshat::postgres
 

@@ -175,28 +175,6 @@ namespace detail {
       "on Debian and Ubuntu), or set sql.postgres_dir to the directory with its programs"};
 }
 
-// Returns the names of the extensions whose files are installed, separated by spaces. Searches the
-// share/ directories used by Debian, by other packages, and by source builds.
-[[nodiscard]] inline std::string available_extensions(const Installation& installation) {
-  std::error_code error;
-  const std::filesystem::path install_root =
-      std::filesystem::canonical(installation.bin_dir + "/postgres", error)
-          .parent_path()
-          .parent_path();
-  const std::string major = std::to_string(installation.major_version);
-  std::set<std::string> names;
-  for (const std::string& directory :
-       {"../../../share/postgresql/" + major, "share/postgresql@" + major,
-        std::string("share/postgresql"), std::string("share/pgsql"), std::string("share")}) {
-    for (std::filesystem::directory_iterator it(install_root / directory / "extension", error), end;
-         !error && it != end; it.increment(error)) {
-      if (it->path().extension() == ".control") names.insert(it->path().stem().string());
-    }
-    if (!names.empty()) break;
-  }
-  return join_strings(std::vector(names.begin(), names.end()), " ");
-}
-
 // Normalizes a locale name, so that "de_DE.UTF-8" and "de_DE.utf8" compare equal.
 [[nodiscard]] inline std::string normalize_locale(std::string_view name) {
   std::string normalized = to_lower(name);

@@ -63,7 +63,6 @@ class Outbox {
     sql::RedisBridge& redis_bridge;
     CommandCounts& command_counts;
     Logger logger;
-    sql::DatabaseIdentity database_identity;
     // Identifies the SQL data since its last restore or recovery; see
     // sql::RaftGroupView::database_history_id().
     std::string database_history_id;
@@ -111,7 +110,7 @@ class Outbox {
     return !is_stopping_;
   }
   // Makes a worker thread look for pending Redis commands in the database `database_oid`, and
-  // upgrade Seshat's schema there. Does nothing if that database was already scanned.
+  // repair Seshat's schema there. Does nothing if that database was already scanned.
   [[nodiscard]] Result<void> scan_for_pending_commands(Oid database_oid) {
     std::unique_lock lock(mutex_);
     return unscanned_databases_.contains(database_oid) ? ensure_worker_connected(lock, database_oid)
@@ -160,6 +159,7 @@ class Outbox {
   // await_commands() gives up if the shards make no progress for this long.
   static constexpr std::uint64_t kShardProgressTimeoutMs = 5'000;
   static constexpr std::uint64_t kWorkerIdleTimeoutMs = 1'000;
+  static constexpr std::uint64_t kFailuresPerRepair = 25;  // about five seconds
   // The maximum number of committed transactions per database that may wait for delivery.
   static constexpr std::size_t kMaxPendingTransactions = 1'000'000;
 
@@ -214,7 +214,7 @@ class Outbox {
                                                      const AtCommitCall* call = nullptr);
   // Returns null if the database was dropped, or has no outbox.
   [[nodiscard]] Result<std::unique_ptr<Connection>> open_database(Oid oid,
-                                                                  bool should_upgrade) const;
+                                                                  bool should_repair) const;
   void run_worker(Oid database_oid, Worker& worker);
   // Delivers the queued Redis commands of the database `database_oid` to their shards.
   [[nodiscard]] Result<void> deliver_commands(Lock& lock, Oid database_oid, Worker& worker,
@@ -377,19 +377,18 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
 // ---- Workers ------------------------------------------------------------------------------------
 
 inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
-                                                                 bool should_upgrade) const {
+                                                                 bool should_repair) const {
   const auto control_connection = open_control_connection(environment_.home);
   if (!control_connection) return control_connection.error();
-  auto connection =
-      open_database_by_oid(environment_.home, **control_connection, oid,
-                           {.timeout = std::chrono::seconds(15),
-                            .major_version = environment_.database_identity.major_version});
+  auto connection = open_database_by_oid(environment_.home, **control_connection, oid,
+                                         {.timeout = std::chrono::seconds(15)});
   if (!connection || !*connection) return connection;
-  const Result<void> upgraded = should_upgrade ? upgrade_database(**connection) : Result<void>();
-  const Result<bool> has_outbox = upgraded ? has_schema(**connection) : upgraded.error();
+  const Result<void> adjusted = should_repair ? adjust_privileges(**connection) : Result<void>();
+  const Result<bool> has_outbox = adjusted ? has_schema(**connection) : adjusted.error();
   if (!has_outbox)
     return Error{"the database with the oid " + std::to_string(oid) +
                  " can't be opened: " + has_outbox.error().text};
+  if (*has_outbox && should_repair) repair_schema(**connection, environment_.logger);
   (*connection)->socket().set_timeout({});
   if (!*has_outbox) connection->reset();
   return connection;
@@ -403,9 +402,10 @@ inline void Outbox::run_worker(Oid database_oid, Worker& worker) {
   std::unique_ptr<Connection> connection;
   Lock lock(mutex_);
   while (!is_stopping_) {
-    const bool should_upgrade = unscanned_databases_.contains(database_oid);
+    const bool should_repair = unscanned_databases_.contains(database_oid) ||
+                               worker.failure_count % kFailuresPerRepair == 1;
     auto new_connection =
-        run_unlocked(lock, [&] { return open_database(database_oid, should_upgrade); });
+        run_unlocked(lock, [&] { return open_database(database_oid, should_repair); });
     Result<void> result = new_connection ? Result<void>() : new_connection.error();
     if (new_connection) connection = *std::move(new_connection);
     if (result && connection && !is_stopping_)

@@ -22,7 +22,9 @@
 #include "seshat/base/random.hpp"
 #include "seshat/sql/postgres/archived_wal.hpp"
 #include "seshat/sql/postgres/backup_unpacker.hpp"
+#include "seshat/sql/postgres/control_file.hpp"
 #include "seshat/sql/postgres/data_directory_builder.hpp"
+#include "seshat/sql/postgres/repairs.hpp"
 
 namespace seshat::postgres {
 
@@ -130,6 +132,7 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
                  " (in --config FILE, or as SESHAT_SQL_POSTGRES_DIR); --without-sql leaves the SQL "
                  "database out"};
   bin_dir_ = installation->bin_dir;
+  home_.set_major_version(installation->major_version);
   if (until_us && *until_us / 1000 > backup_taken_at_ms) {
     result = open_archive();
     if (result) result = find_target_commit(*until_us);
@@ -138,6 +141,9 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
   if (result) result = verify_databases(force);
   for (const char* name : {"script", "databases", "answers", "fetched"}) home_.remove_all(name);
   home_.remove_all("data/" + std::string(backup::kWalOriginFileName));
+  if (result)
+    result = home_.write_file_atomically(std::string(kCopyMarkerFile), random_hex(32),
+                                         PostgresHome::Sync::kNo);
   if (result)
     result = run_program(
         home_,
@@ -211,9 +217,15 @@ inline Result<void> DatabaseRestorer::replay_wal() {
   constexpr std::string_view kWalRequestPrefix = "seshat needs ";
   std::string settings =
       "hot_standby = off\nfsync = off\nlog_line_prefix = ''\nexit_on_error = "
-      "on\nmax_prepared_transactions = 1000\nmin_wal_size = 32MB\nwal_recycle = off\n"
+      "on\nmin_wal_size = 32MB\nwal_recycle = off\n"
       "dynamic_shared_memory_type = mmap\n"  // the sandbox does not include /dev/shm
       "search_path = pg_catalog\n";  // our queries must not call functions of the backup's users
+  // The archive may continue with higher limits than the backup has.
+  MinimumSettings limits = read_control_file(home_, bin_dir_).limits();
+  limits["max_prepared_transactions"] += 1000;
+  limits["max_replication_slots"] = kMaxReplicationSlots;
+  if (home_.major_version() >= 18) limits["max_active_replication_origins"] = 65'535;
+  for (const auto& [name, limit] : limits) settings += name + " = " + std::to_string(limit) + "\n";
   Result<void> result;
   if (target_commit_.committed_at_us != 0) {
     const std::uint32_t timeline = archive_reader_->timeline_at(target_commit_.start_lsn);
@@ -243,12 +255,20 @@ inline Result<void> DatabaseRestorer::replay_wal() {
     (void)backup::write_all(restore_command_fifo.fd(), is_fetched && *is_fetched ? "yes\n" : "no\n",
                             {});
   };
-  const Result<void> replay_result = run_single_user_sql(
-      "postgres",
-      "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
-      "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
-          quote_sql(home_.path_for_subprocess("databases")),
-      answer_restore_command);
+  // The backup may be from a moment at which `postgres` was dropped, and not yet repaired.
+  Result<void> replay_result;
+  for (const std::string_view database :
+       std::vector(kDatabasesForRepair.rbegin(), kDatabasesForRepair.rend())) {
+    replay_result = run_single_user_sql(
+        std::string(database),
+        "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
+        "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
+            quote_sql(home_.path_for_subprocess("databases")),
+        answer_restore_command);
+    if (replay_result ||
+        replay_result.error().text.find("database \"" + std::string(database)) == std::string::npos)
+      break;
+  }
   return replay_result || !result
              ? result
              : Error{"the SQL database does not start: " + replay_result.error().text};

@@ -1,14 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` with the key functions.
 //
-//   seshat_owner      owns the outbox and the functions, and nothing else
-//   seshat_keys       may use the key-value store
-//   seshat_users      marks the roles that `seshat sql user` has created
-//   seshat_readers    marks read-only users
-//   seshat_groups     marks groups
-//   seshat_operator   is a member and admin of all users and groups; can see and end any query
-//   seshat_stand_ins  marks the roles of operators in users' databases (sql/server/logins.hpp)
-//   seshat_nobody     has no rights; it takes over objects that users let seshat_keys own
+//   seshat_admin   the node itself; it is the bootstrap superuser, whose oid is 10
+//   seshat_owner   owns the outbox and the functions, and nothing else
+//   seshat_keys    may use the key-value store
+//   seshat_local   is for clients without a password
 //
 // The schema's functions reach the key-value store through the dblink library, which comes with
 // PostgreSQL (sql/server/key_queries.hpp). The functions are registered as members of the built-in
@@ -19,7 +15,6 @@
 #ifndef SESHAT_SQL_POSTGRES_SCHEMA_HPP
 #define SESHAT_SQL_POSTGRES_SCHEMA_HPP
 
-#include <cstdint>
 #include <string>
 #include <string_view>
 
@@ -31,72 +26,87 @@ namespace seshat::postgres {
 // transaction. The first primary adds the rest (databases.hpp).
 inline constexpr std::string_view kInitialSql = R"sql(
 CREATE ROLE seshat_keys;
-CREATE ROLE seshat_users;
-CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys, seshat_users;
+CREATE ROLE seshat_owner;
+CREATE ROLE seshat_local LOGIN CREATEDB IN ROLE seshat_keys;
+ALTER ROLE seshat_admin SET search_path = pg_catalog, pg_temp;
 
 CREATE DATABASE app OWNER seshat_local STRATEGY file_copy;
 
 CREATE DATABASE keys ALLOW_CONNECTIONS false STRATEGY file_copy;
 )sql";
 
-// Idempotent SQL script that creates Seshat's roles. If a user-created role already has one of
-// these names, the script renames that role. A role counts as user-created if one of its members
-// has the ADMIN option.
-inline constexpr std::string_view kCreateRolesSql = R"sql(DO $$
-DECLARE each record;
-BEGIN
-  FOR each IN SELECT name, to_regrole(name)::oid AS id
-      FROM unnest('{seshat_owner,seshat_users,seshat_readers,seshat_operator,
-        seshat_groups,seshat_stand_ins,seshat_nobody}'::text[]) AS name LOOP
-    IF EXISTS (SELECT FROM pg_auth_members WHERE roleid = each.id AND admin_option) THEN
-      EXECUTE format('ALTER ROLE %I RENAME TO %I', each.name, 'renamed_' || gen_random_uuid());
-    END IF;
-    IF to_regrole(each.name) IS NULL THEN EXECUTE format('CREATE ROLE %I', each.name); END IF;
-  END LOOP;
-  GRANT pg_monitor, pg_read_all_data, pg_signal_backend, seshat_nobody TO seshat_operator;
-  FOR each IN SELECT member FROM pg_auth_members WHERE roleid = to_regrole('seshat_users') LOOP
-    EXECUTE format('GRANT %s TO seshat_operator WITH ADMIN OPTION', each.member::regrole);
-  END LOOP;
-  -- Operators have all their rights in this database, so users may plant no code there.
-  REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC;
-END $$;
-)sql";
+// Subquery for the oids of the members of plpgsql that PostgreSQL has not put there.
+inline constexpr std::string_view kOwnObjectsQuery =
+    R"sql((SELECT objid FROM pg_depend, pg_extension e, pg_language l
+  WHERE deptype = 'e' AND refobjid = e.oid AND extname = 'plpgsql' AND lanname = 'plpgsql'
+    AND objid NOT IN (l.oid, lanplcallfoid, laninline, lanvalidator)))sql";
 
-// The version of the schema, which is stored with COMMENT ON SCHEMA. All releases so far have 2.
-inline constexpr std::uint64_t kSchemaVersion = 2;
-
-// SQL script that creates the schema `seshat`. Run kHideTablesSql after it.
+// SQL script that creates the schema `seshat`, or repairs it: it restores names, definitions,
+// owners and grants, and keeps all rows. It fails if a user has a schema of that name. The setting
+// seshat.objects must have the result of kOwnObjectsQuery, as an array.
+//
+// The tables are in information_schema, where schema tools do not look. The trigger must also fire
+// for a loader with session_replication_role = replica. Release 1.2 expects the comment '2'.
 //
 // The functions declare their variables with schema-qualified types, such as pg_catalog.text.
 // Otherwise a user could substitute another type through search_path.
 //
 // Only seshat.connect() runs as the superuser, because dblink requires that. Users can't influence
 // this function. It takes no input, and the names in its body are resolved when it is created.
-inline constexpr std::string_view kCreateSchemaSql = R"sql(CREATE SCHEMA seshat;
+inline constexpr std::string_view kInstallSchemaSql = R"sql(CREATE EXTENSION IF NOT EXISTS plpgsql;
+DO $$
+DECLARE each record; own oid[] := current_setting('seshat.objects');
+BEGIN
+  CREATE SCHEMA IF NOT EXISTS information_schema;
+  SELECT nspname INTO each FROM pg_namespace WHERE oid = ANY (own);
+  IF NOT FOUND THEN CREATE SCHEMA seshat;
+  ELSIF each.nspname <> 'seshat' THEN EXECUTE format('ALTER SCHEMA %I RENAME TO seshat', each.nspname);
+  END IF;
+  -- The number of columns tells the outbox from the commits.
+  FOR each IN SELECT oid, relname, relnamespace::regnamespace::text AS place,
+        CASE relkind WHEN 'r' THEN 'information_schema' ELSE 'seshat' END AS right_place,
+        CASE relkind WHEN 'r' THEN 'seshat_' ELSE '' END
+          || CASE WHEN relkind = 'S' THEN 'outbox_ids' WHEN relnatts < 10 THEN 'commits' ELSE 'outbox' END AS right_name
+      FROM pg_class WHERE oid = ANY (own) ORDER BY relkind LOOP
+    IF each.relname <> each.right_name THEN EXECUTE format('ALTER TABLE %s RENAME TO %s', each.oid::regclass, each.right_name); END IF;
+    IF each.place <> each.right_place THEN EXECUTE format('ALTER TABLE %s SET SCHEMA %s', each.oid::regclass, each.right_place); END IF;
+  END LOOP;
+  FOR each IN SELECT * FROM (SELECT oid, attname, (CASE WHEN relnatts < 10 THEN '{xid,turn}'
+        ELSE '{id,database,command,size,origin,batch,error,xid,shard,part}' END::text[])[attnum] AS right_name
+      FROM pg_class JOIN pg_attribute ON attrelid = oid WHERE oid = ANY (own) AND relkind <> 'S' AND NOT attisdropped) AS columns
+      WHERE attname <> right_name LOOP
+    EXECUTE format('ALTER TABLE %s RENAME %I TO %I', each.oid::regclass, each.attname, each.right_name);
+  END LOOP;
+END $$;
+ALTER SCHEMA seshat OWNER TO CURRENT_USER;
 COMMENT ON SCHEMA seshat IS '2';
-CREATE SEQUENCE seshat.outbox_ids;
-CREATE TABLE seshat.outbox (id bigint DEFAULT nextval('seshat.outbox_ids'), database integer NOT NULL,
-  command text[] NOT NULL, size integer NOT NULL, origin oid NOT NULL, batch bigint, error text,
+CREATE SEQUENCE IF NOT EXISTS seshat.outbox_ids;
+CREATE TABLE IF NOT EXISTS information_schema.seshat_outbox (id bigint DEFAULT nextval('seshat.outbox_ids'),
+  database integer NOT NULL, command text[] NOT NULL, size integer NOT NULL, origin oid NOT NULL, batch bigint, error text,
   xid bigint, shard integer, part bigint NOT NULL DEFAULT 0, PRIMARY KEY (xid, shard, id))
   WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = off);
-CREATE TABLE seshat.commits (xid bigint, turn bigint, PRIMARY KEY (xid, turn))
+CREATE TABLE IF NOT EXISTS information_schema.seshat_commits (xid bigint, turn bigint, PRIMARY KEY (xid, turn))
   WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, vacuum_truncate = off);
-CREATE FUNCTION seshat.links() RETURNS text[] AS '$libdir/dblink', 'dblink_get_connections' LANGUAGE c;
-CREATE FUNCTION seshat.link(text, text) RETURNS text AS '$libdir/dblink', 'dblink_connect' LANGUAGE c;
-CREATE FUNCTION seshat.send(text, text) RETURNS SETOF record AS '$libdir/dblink', 'dblink_record' LANGUAGE c;
-CREATE FUNCTION seshat.connect() RETURNS text
+DO $$ BEGIN
+  IF to_regclass('seshat.outbox') IS NULL THEN CREATE VIEW seshat.outbox AS TABLE information_schema.seshat_outbox; END IF;
+  IF to_regclass('seshat.commits') IS NULL THEN CREATE VIEW seshat.commits AS TABLE information_schema.seshat_commits; END IF;
+END $$;
+CREATE OR REPLACE FUNCTION seshat.links() RETURNS text[] AS '$libdir/dblink', 'dblink_get_connections' LANGUAGE c;
+CREATE OR REPLACE FUNCTION seshat.link(text, text) RETURNS text AS '$libdir/dblink', 'dblink_connect' LANGUAGE c;
+CREATE OR REPLACE FUNCTION seshat.send(text, text) RETURNS SETOF record AS '$libdir/dblink', 'dblink_record' LANGUAGE c;
+CREATE OR REPLACE FUNCTION seshat.connect() RETURNS text
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
   RETURN seshat.link('seshat', format('host=%L port=5433 user=keys dbname=keys',
                                       current_setting('unix_socket_directories')));
-CREATE FUNCTION seshat.setting(name text, otherwise text) RETURNS text
+CREATE OR REPLACE FUNCTION seshat.setting(name text, otherwise text) RETURNS text
   RETURN coalesce(nullif(current_setting(name, true), ''), otherwise);
-CREATE FUNCTION seshat.database() RETURNS integer
+CREATE OR REPLACE FUNCTION seshat.database() RETURNS integer
   RETURN seshat.setting('seshat.database', '0')::integer;
-CREATE FUNCTION seshat.origin() RETURNS oid STABLE LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION seshat.origin() RETURNS oid STABLE LANGUAGE plpgsql AS $$
 BEGIN
   RETURN (SELECT oid FROM pg_database WHERE datname = current_database());
 END $$;
-CREATE FUNCTION seshat.encoded(words text[]) RETURNS text LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION seshat.encoded(words text[]) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE word pg_catalog.text; line pg_catalog.text := '';
 BEGIN
   FOREACH word IN ARRAY words LOOP
@@ -105,18 +115,18 @@ BEGIN
   END LOOP;
   RETURN line;
 END $$;
-CREATE FUNCTION seshat.ask(verb text, words text[]) RETURNS SETOF text LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION seshat.ask(verb text, words text[]) RETURNS SETOF text LANGUAGE plpgsql AS $$
 BEGIN
   IF NOT coalesce('seshat' = ANY (seshat.links()), false) THEN PERFORM seshat.connect(); END IF;
   RETURN QUERY SELECT convert_from(value, 'UTF8')
     FROM seshat.send('seshat', verb || ' ' || seshat.database() || seshat.encoded(words)) AS reply(value bytea);
 END $$;
-CREATE FUNCTION seshat.call(VARIADIC command text[]) RETURNS SETOF text LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION seshat.call(VARIADIC command text[]) RETURNS SETOF text LANGUAGE plpgsql
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   RETURN QUERY SELECT seshat.ask('READ', command);
 END $$;
-CREATE FUNCTION seshat.at_commit(VARIADIC command text[]) RETURNS void LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION seshat.at_commit(VARIADIC command text[]) RETURNS void LANGUAGE plpgsql
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE here pg_catalog.oid := seshat.origin();
 BEGIN
@@ -126,7 +136,7 @@ BEGIN
     FROM seshat.ask(concat_ws(' ', 'AT_COMMIT', here, pg_current_xact_id(), pg_backend_pid(),
                               seshat.setting('seshat.wait', 'on')::boolean), command) AS reply;
 END $$;
-CREATE FUNCTION seshat.take_turn() RETURNS trigger LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION seshat.take_turn() RETURNS trigger LANGUAGE plpgsql
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   -- This runs for each row when the transaction commits. One turn is enough for all of them.
@@ -136,43 +146,76 @@ BEGIN
   END IF;
   RETURN NULL;
 END $$;
-CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON seshat.outbox INITIALLY DEFERRED
-  FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
-CREATE FUNCTION seshat.forget_errors() RETURNS void
+CREATE OR REPLACE FUNCTION seshat.forget_errors() RETURNS void
   SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-  BEGIN ATOMIC DELETE FROM seshat.outbox WHERE error IS NOT NULL; END;
-CREATE FUNCTION seshat.get(key text) RETURNS text STRICT LANGUAGE sql AS $$
+  BEGIN ATOMIC DELETE FROM information_schema.seshat_outbox WHERE error IS NOT NULL; END;
+CREATE OR REPLACE FUNCTION seshat.get(key text) RETURNS text STRICT LANGUAGE sql AS $$
   SELECT seshat.call('GET', key) $$;
-CREATE FUNCTION seshat.hash(key text) RETURNS TABLE (field text, value text) STRICT LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION seshat.hash(key text) RETURNS TABLE (field text, value text) STRICT LANGUAGE sql AS $$
   SELECT reply[i], reply[i + 1] FROM (SELECT ARRAY(SELECT seshat.call('HGETALL', key)) OFFSET 0) AS r(reply),
     generate_series(1, cardinality(reply), 2) AS i $$;
-CREATE FUNCTION seshat.list(key text) RETURNS TABLE (index bigint, value text) STRICT LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION seshat.list(key text) RETURNS TABLE (index bigint, value text) STRICT LANGUAGE sql AS $$
   SELECT place - 1, element FROM seshat.call('LRANGE', key, '0', '-1') WITH ORDINALITY AS r(element, place) $$;
-CREATE FUNCTION seshat.set(key text) RETURNS TABLE (member text) STRICT LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION seshat.set(key text) RETURNS TABLE (member text) STRICT LANGUAGE sql AS $$
   SELECT seshat.call('SMEMBERS', key) $$;
-CREATE FUNCTION seshat.sorted_set(key text) RETURNS TABLE (member text, score float8) STRICT LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION seshat.sorted_set(key text) RETURNS TABLE (member text, score float8) STRICT LANGUAGE sql AS $$
   SELECT reply[i], reply[i + 1]::float8
     FROM (SELECT ARRAY(SELECT seshat.call('ZRANGE', key, '0', '-1', 'WITHSCORES')) OFFSET 0) AS r(reply),
     generate_series(1, cardinality(reply), 2) AS i $$;
-REVOKE ALL ON ALL FUNCTIONS IN SCHEMA seshat FROM PUBLIC;
-GRANT USAGE ON SCHEMA seshat TO seshat_keys, seshat_owner;
-GRANT EXECUTE ON FUNCTION seshat.call, seshat.at_commit, seshat.get, seshat.hash, seshat.list, seshat.set,
-  seshat.sorted_set, seshat.forget_errors TO seshat_keys;
-GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
-  seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
--- pg_dump leaves out only the privileges that an object had when it joined the extension.
 DO $$
-DECLARE each record;
+DECLARE each record; own oid[] := current_setting('seshat.objects'); outbox regclass := 'information_schema.seshat_outbox';
+  -- Only the functions that this script has just written. Others may be somebody's trap.
+  functions oid[] := ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace AND xmin = pg_current_xact_id()::xid);
+  relations regclass[] := '{seshat.outbox_ids,seshat.outbox,seshat.commits,information_schema.seshat_outbox,information_schema.seshat_commits}';
 BEGIN
-  FOR each IN SELECT 'SCHEMA seshat' AS what, false AS needs_owner
-      UNION ALL VALUES ('SEQUENCE seshat.outbox_ids', true), ('TABLE seshat.outbox', true), ('TABLE seshat.commits', true)
-      UNION ALL SELECT 'FUNCTION ' || oid::regprocedure, prosecdef AND proname <> 'connect'
-        FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace LOOP
-    IF each.needs_owner THEN EXECUTE format('ALTER %s OWNER TO seshat_owner', each.what); END IF;
+  IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn') THEN
+    CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON information_schema.seshat_outbox INITIALLY DEFERRED
+      FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
+  END IF;
+  IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn' AND tgenabled <> 'A') THEN
+    ALTER TABLE information_schema.seshat_outbox ENABLE ALWAYS TRIGGER take_turn;
+  END IF;
+  FOR each IN SELECT oid::regprocedure AS name, prosecdef AND proname <> 'connect' AS runs_as_owner FROM pg_proc WHERE oid = ANY (functions) LOOP
+    EXECUTE format('ALTER FUNCTION %s OWNER TO %s; REVOKE ALL ON FUNCTION %1$s FROM PUBLIC',
+                   each.name, CASE WHEN each.runs_as_owner THEN 'seshat_owner' ELSE 'CURRENT_USER' END);
+    IF each.runs_as_owner THEN EXECUTE format('GRANT ALL ON FUNCTION %s TO seshat_owner', each.name); END IF;
+  END LOOP;
+  FOR each IN SELECT oid::regclass AS name, relowner FROM pg_class WHERE oid = ANY (relations) LOOP
+    IF each.relowner <> 'seshat_owner'::regrole THEN EXECUTE format('ALTER TABLE %s OWNER TO seshat_owner', each.name); END IF;
+    EXECUTE format('GRANT ALL ON %s TO seshat_owner', each.name);
+  END LOOP;
+  GRANT USAGE ON SCHEMA seshat TO seshat_keys, seshat_owner;
+  GRANT SELECT ON seshat.outbox TO seshat_keys;
+  GRANT EXECUTE ON FUNCTION seshat.call, seshat.at_commit, seshat.get, seshat.hash, seshat.list, seshat.set,
+    seshat.sorted_set, seshat.forget_errors TO seshat_keys;
+  GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
+    seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
+  FOR each IN SELECT oid::regprocedure AS name FROM pg_proc WHERE proname = 'pg_logical_emit_message' AND oid < 16384
+      AND NOT has_function_privilege('seshat_owner', oid, 'EXECUTE') LOOP
+    EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO seshat_owner', each.name);
+  END LOOP;
+  -- pg_dump leaves out only the privileges that an object had when it joined the extension.
+  FOR each IN SELECT 'seshat'::regnamespace::oid AS id, 'SCHEMA seshat' AS what
+      UNION ALL SELECT oid, 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE oid = ANY (functions || own)
+      UNION ALL SELECT oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' WHEN 'v' THEN 'VIEW ' ELSE 'TABLE ' END || oid::regclass
+        FROM pg_class WHERE oid = ANY (relations) LOOP
+    IF each.id = ANY (own) THEN EXECUTE 'ALTER EXTENSION plpgsql DROP ' || each.what; END IF;
     EXECUTE 'ALTER EXTENSION plpgsql ADD ' || each.what;
   END LOOP;
 END $$;
 )sql";
+
+// Selects one text that describes all that kInstallSchemaSql sets. It needs seshat.objects, too.
+inline constexpr std::string_view kDescribeSchemaQuery =
+    R"sql(SELECT string_agg(line, ' ' ORDER BY line)
+  FROM CAST(current_setting('seshat.objects') AS oid[]) AS own, LATERAL (
+    SELECT concat(nspname, nspowner, nspacl) FROM pg_namespace WHERE oid = ANY (own)
+    UNION ALL SELECT concat(pg_get_functiondef(oid), proowner, coalesce(proacl, acldefault('f', proowner))) FROM pg_proc
+      WHERE oid = ANY (own) AND prokind = 'f' OR proname = 'pg_logical_emit_message' AND oid < 16384
+    UNION ALL SELECT concat(oid::regclass, relowner, coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid ORDER BY attnum),
+        ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
+  ) AS lines(line))sql";
 
 // Returns whether `text` contains a name such as seshat.get or "seshat"."outbox".
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
@@ -190,39 +233,6 @@ END $$;
   return false;
 }
 
-// Idempotent script that moves the tables to information_schema, where schema tools do not look.
-// Views keep the old names. A prepared transaction could block the move, and
-// so postpones it. The trigger must also fire for a loader with session_replication_role = replica.
-inline constexpr std::string_view kHideTablesSql = R"sql(DO $$ DECLARE each name; BEGIN
-  FOR each IN SELECT relname FROM pg_class WHERE relnamespace = to_regnamespace('seshat') AND relkind = 'r'
-      AND relname IN ('outbox', 'commits') AND current_database() NOT IN (SELECT database FROM pg_prepared_xacts) LOOP
-    IF each = 'outbox' THEN ALTER TABLE seshat.outbox ENABLE ALWAYS TRIGGER take_turn; END IF;
-    EXECUTE format('ALTER TABLE seshat.%s RENAME TO seshat_%1$s; ALTER TABLE seshat.seshat_%1$s SET SCHEMA information_schema;
-      CREATE VIEW seshat.%1$s AS TABLE information_schema.seshat_%1$s; ALTER VIEW seshat.%1$s OWNER TO seshat_owner', each);
-    IF each = 'outbox' THEN GRANT SELECT ON seshat.outbox TO seshat_keys; END IF;
-    EXECUTE 'ALTER EXTENSION plpgsql ADD VIEW seshat.' || each;
-  END LOOP;
-END $$;
-)sql";
-
-// Script that drops a schema from release 1.1, unless anything suggests that the database uses keys.
-inline constexpr std::string_view kDropUnusedSchemaSql = R"sql(DO $$ DECLARE each record; BEGIN
-  IF (SELECT is_called FROM seshat.outbox_ids) OR EXISTS (SELECT FROM pg_prepared_xacts)
-    OR EXISTS (SELECT FROM pg_proc WHERE pronamespace <> 'seshat'::regnamespace AND concat(prosrc, proconfig) ~* 'seshat')
-    OR (SELECT datdba <> 10 AND pg_has_role(datdba, 'seshat_keys', 'MEMBER') FROM pg_database WHERE datname = current_database())
-  THEN RETURN; END IF;
-  DROP TRIGGER take_turn ON information_schema.seshat_outbox;
-  FOR each IN SELECT type, string_agg(identity, ', ') AS names,
-        string_agg(format('ALTER EXTENSION plpgsql DROP %s %s;', type, identity), '') AS releases
-      FROM pg_depend, pg_identify_object(classid, objid, 0)
-      WHERE deptype = 'e' AND identity ~ '^(seshat($|\.)|information_schema\.seshat_)' AND type <> 'type'
-      GROUP BY type ORDER BY array_position('{function,view,table,sequence,schema}', type) LOOP
-    EXECUTE format('%s DROP %s %s', each.releases, each.type, each.names);
-  END LOOP;
-EXCEPTION WHEN OTHERS THEN RETURN;  -- for example, a user's view depends on a function
-END $$;
-)sql";
-
 // Idempotent script that takes two rights from users:
 // - With pg_logical_emit_message(), they could write a WAL record of over 1 GB, which PostgreSQL 15
 //   can't replay. This change is recorded in pg_init_privs, so that pg_dump leaves it out.
@@ -237,64 +247,6 @@ inline constexpr std::string_view kAdjustPrivilegesSql = R"sql(DO $$ DECLARE id 
     AND NOT EXISTS (SELECT FROM pg_prepared_xacts);
 END $$;
 )sql";
-
-// Subquery that lists the stand-in roles. When an operator connects to a user's database, the
-// session runs under a stand-in role. That role has only the rights of the database's owner
-// (sql/server/logins.hpp). Each row has three oids: the stand-in role, the operator, and the
-// database's owner.
-inline constexpr std::string_view kStandInRolesQuery = R"sql((
-  SELECT member AS id, oids[1]::int8 AS operator, oids[2]::int8 AS owner
-  FROM pg_auth_members, regexp_match(pg_get_userbyid(member), '^seshat_(\d{1,10})_(\d{1,10})$') AS oids
-  WHERE roleid = to_regrole('seshat_stand_ins')) AS stand_ins)sql";
-
-// Returns an SQL expression for the oid of the role with which a session has logged in. The session
-// is a row of pg_stat_get_activity().
-[[nodiscard]] inline std::string login_role_oid_sql() {
-  return "coalesce((SELECT operator FROM " + std::string(kStandInRolesQuery) +
-         " WHERE id = usesysid), usesysid::int8)";
-}
-
-// Subquery for the oids of the roles that `seshat sql` has created, including seshat_local.
-inline constexpr std::string_view kSeshatCreatedRolesQuery =
-    "(SELECT member FROM pg_auth_members WHERE roleid IN (SELECT oid FROM pg_authid WHERE rolname "
-    "IN ('seshat_users', 'seshat_readers', 'seshat_operator')))";
-
-// Subquery for the creator of each role. Since PostgreSQL 16, the bootstrap superuser (oid 10)
-// grants a creator the ADMIN option and nothing else. Roles that a superuser creates have no row.
-inline constexpr std::string_view kCreatorsQuery =
-    "(SELECT member AS creator, roleid FROM pg_auth_members m WHERE admin_option AND grantor = 10 "
-    "AND to_jsonb(m) ->> 'set_option' = 'false') AS creators";
-inline constexpr std::string_view kHasAdministratorSql =
-    "EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10)";
-
-// Returns a subquery for the oids of the roles that meet `condition`, and of all that they have created.
-[[nodiscard]] inline std::string role_family_sql(const std::string& condition) {
-  return "(WITH RECURSIVE tree AS (SELECT oid FROM pg_authid WHERE " + condition +
-         " UNION SELECT roleid FROM tree, " + std::string(kCreatorsQuery) +
-         " WHERE creator = tree.oid) TABLE tree)";
-}
-
-// Returns an SQL condition that is true if `role` is a superuser, or could make itself one.
-[[nodiscard]] inline std::string is_privileged_sql(const std::string& role) {
-  return "EXISTS (SELECT FROM pg_authid p WHERE (rolsuper OR rolreplication OR rolname ~ "
-         "'^pg_.*_server_' OR "
-         "rolcreaterole AND current_setting('server_version_num')::int < 160000) AND pg_has_role(" +
-         role + ", p.oid, 'MEMBER'))";
-}
-
-// Returns an SQL condition that is true if a session may stay connected. The session is a row of
-// pg_stat_get_activity(). A role that a user has created is locked together with that user. A role
-// without a creator is the administrator's, if there is one.
-[[nodiscard]] inline std::string allowed_session_condition_sql() {
-  return login_role_oid_sql() +
-         " IN (SELECT oid::int8 FROM pg_authid WHERE rolcanlogin AND oid IN " +
-         role_family_sql(
-             "CASE WHEN oid IN " + std::string(kSeshatCreatedRolesQuery) +
-             " THEN rolcanlogin ELSE current_setting('server_version_num')::int < 160000 OR " +
-             std::string(kHasAdministratorSql) + " AND oid NOT IN (SELECT roleid FROM " +
-             std::string(kCreatorsQuery) + ") END") +
-         ")";
-}
 
 }  // namespace seshat::postgres
 

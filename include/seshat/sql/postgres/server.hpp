@@ -2,6 +2,9 @@
 // seshat/sql/postgres/server.hpp - the PostgreSQL server of this node. It implements
 // sql/postgres.hpp.
 //
+// A superuser can lock the node out of its own server, and the replicas replay that change. So the
+// node can run and promote a replica without logging in. The primary then repairs it (repairs.hpp).
+//
 // Threads: called on the thread of sql::PostgresSupervisor; see sql/postgres.hpp.
 #ifndef SESHAT_SQL_POSTGRES_SERVER_HPP
 #define SESHAT_SQL_POSTGRES_SERVER_HPP
@@ -22,6 +25,7 @@
 #include <string_view>
 #include <tuple>
 #include <utility>
+#include <vector>
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
@@ -29,12 +33,15 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/config/memory_budget.hpp"
 #include "seshat/sql/postgres.hpp"
+#include "seshat/sql/postgres/archived_wal.hpp"
 #include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/control_file.hpp"
 #include "seshat/sql/postgres/data_directory_builder.hpp"
 #include "seshat/sql/postgres/early_commits.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
 #include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/sql/postgres/repairs.hpp"
 #include "seshat/sql/postgres/server_log.hpp"
 #include "seshat/sql/postgres/settings.hpp"
 #include "seshat/sql/postgres/subprocess.hpp"
@@ -80,6 +87,11 @@ class Server final : public sql::Postgres {
   Server& operator=(const Server&) = delete;
 
   [[nodiscard]] const Result<Installation>& installation() const { return installation_; }
+  // Makes the next start as the primary begin with a repair in single-user mode.
+  void request_repair() {
+    needs_repair_ = true;
+    failure_cause_ = FailureCause::kNeedsRepair;
+  }
 
   // Returns the version and platform of the PostgreSQL installation for `database_identity`, or an
   // error if this node can't run the database.
@@ -111,6 +123,7 @@ class Server final : public sql::Postgres {
     return home_.write_file_atomically("copy", sql::encode(metadata), PostgresHome::Sync::kYes);
   }
   [[nodiscard]] Result<void> write_wal(const sql::WalPiece& piece) override {
+    wal_waits_after_last_write_.reset();
     return wal_files_.write(piece);
   }
   // Returns whether the stopped server is still a replica. A replica has the file standby.signal.
@@ -123,6 +136,7 @@ class Server final : public sql::Postgres {
 
   void begin_database_copy(const CopyPlan& plan) override {
     failure_cause_ = FailureCause::kOther;
+    drop_replication_slots();
     if (Result<void> swap_result = swap_in_new_data_dir(); !swap_result)
       return stop_with_error(swap_result.error());
     data_dir_builder_.emplace(
@@ -152,15 +166,18 @@ class Server final : public sql::Postgres {
     target_state_ = LifecycleState::kPrimary;
     state_ = LifecycleState::kStarting;
     terminate_sessions();
-    const auto promote_row = query_row("SELECT pg_promote(false)", 1);
-    if (!promote_row) stop_with_error(promote_row.error());
+    control_connection_.reset();
+    const Result<void> written =
+        home_.write_file_atomically("data/promote", {}, PostgresHome::Sync::kNo);
+    if (!written) return stop_with_error(written.error());
+    postgres_process_->send_signal(SIGUSR1);
   }
   // Queries the primary's timeline and WAL positions.
   [[nodiscard]] Result<PrimaryWalState> primary_wal_state() override;
   void stream_wal(std::shared_ptr<sql::WalFeed> feed) override {
     wal_stream_.reset();
-    auto connection =
-        Connection::open(home_, {UnixSocketPort::kLocalServer, "postgres", true, kReplyTimeout});
+    auto connection = connect(true);
+    if (!connection && is_locked_out_) request_repair();
     if (!connection) return stop_with_error(connection.error());
     wal_stream_.emplace(*std::move(connection), std::move(feed));
   }
@@ -168,7 +185,7 @@ class Server final : public sql::Postgres {
   // file may fail silently, so the caller must repeat the call periodically.
   void set_read_only(bool is_read_only) override {
     if (is_read_only == is_read_only_ || !postgres_process_ ||
-        !write_config_files(config_, home_, "data", replica_minimum_settings_, is_read_only))
+        !write_config_files(config_, home_, "data", minimum_settings_, is_read_only))
       return;
     is_read_only_ = is_read_only;
     postgres_process_->send_signal(SIGHUP);
@@ -205,11 +222,18 @@ class Server final : public sql::Postgres {
     stop_immediately();
     unreported_failure_ = error;
   }
+  [[nodiscard]] Result<std::unique_ptr<Connection>> connect(bool is_for_replication) {
+    std::string sqlstate;
+    auto connection = Connection::open(
+        home_, {UnixSocketPort::kLocalServer, "postgres", is_for_replication, kReplyTimeout},
+        &sqlstate);
+    is_locked_out_ = is_lockout(sqlstate);
+    return connection;
+  }
   [[nodiscard]] Result<Connection::Row> query_row(std::string_view query,
                                                   std::size_t min_column_count) {
     if (!control_connection_) {
-      auto connection =
-          Connection::open(home_, {UnixSocketPort::kLocalServer, "postgres", false, kReplyTimeout});
+      auto connection = connect(false);
       if (!connection) return connection.error();
       control_connection_ = *std::move(connection);
     }
@@ -217,9 +241,15 @@ class Server final : public sql::Postgres {
   }
   void handle_log_line(std::string_view line);
   [[nodiscard]] Result<void> swap_in_new_data_dir();
-  [[nodiscard]] std::map<std::string, std::string> read_control_file();
-  // Returns the lowest values that a replica may use for settings such as max_connections.
-  [[nodiscard]] MinimumSettings replica_minimum_settings();
+  [[nodiscard]] ControlFile read_control_file() {
+    ControlFile file = postgres::read_control_file(home_, installation_->bin_dir);
+    if (file.is_damaged) failure_cause_ = FailureCause::kDataCorruption;
+    return file;
+  }
+  void drop_replication_slots();
+  // Starts the next attempt of a repair, or else the server.
+  void spawn();
+  [[nodiscard]] ReplayProgress replay_progress_without_login();
   void poll_startup();
 
   Config::Sql config_;
@@ -250,9 +280,17 @@ class Server final : public sql::Postgres {
   std::uint64_t sigkill_deadline_ms_ = 0;
   bool is_read_only_ = false;
   // Lower bounds for numeric settings in postgresql.conf.
-  MinimumSettings replica_minimum_settings_;
+  MinimumSettings minimum_settings_;
   std::string last_wal_wait_message_;             // the server's last "waiting for WAL" log line
   std::atomic<int> wal_wait_message_repeats_{0};  // repetitions of `last_wal_wait_message_`
+  std::atomic<std::uint64_t> wal_wait_count_{0};  // all of those lines
+  std::optional<std::uint64_t> wal_waits_after_last_write_;  // their count just after write_wal()
+  Lsn replayed_lsn_ = 0;  // as last seen in this run of the server
+  std::atomic<bool> has_left_recovery_{false};
+  bool is_locked_out_ = false;  // the last login has failed, and needs a repair
+  bool needs_repair_ = false;
+  bool is_repairing_ = false;  // postgres_process_ runs in single-user mode
+  std::vector<std::string_view> untried_repair_databases_;
   std::atomic<FailureCause> failure_cause_{FailureCause::kOther};
   std::future<void> old_data_deletion_;  // background deletion of a replaced data directory
   std::optional<Error> unreported_failure_;
@@ -280,6 +318,8 @@ inline Result<sql::DatabaseIdentity> Server::check_compatibility(
     last_searched_major_version_ = major_version;
     installation_search_due_at_ms_ = clock_.now_ms() + kInstallationSearchIntervalMs;
   }
+  home_.set_major_version(major_version == 0 && installation_ ? installation_->major_version
+                                                              : major_version);
   if (!installation_) return installation_.error();
   if (!home_.try_lock()) {
     return Error{"programs of an earlier start still run; `fuser " + home_.absolute_path("lock") +
@@ -311,24 +351,26 @@ inline Server::Status Server::poll() {
     postgres_process_.reset();
     checkpoint_connection_.reset();
     const bool is_clean_shutdown = state_ == LifecycleState::kShuttingDown && *exit_result;
-    if (is_expected_to_run && !is_clean_shutdown)
+    if (is_expected_to_run && is_repairing_) {
+      if (*exit_result) untried_repair_databases_.clear();
+      spawn();
+    } else if (is_expected_to_run && !is_clean_shutdown) {
       unreported_failure_ =
           *exit_result ? Error{"something has stopped PostgreSQL"} : exit_result->error();
+    }
   }
   if (!data_dir_builder_ && !postgres_process_) {
     state_ = LifecycleState::kStopped;
     return {state_, std::exchange(unreported_failure_, std::nullopt), copy_end_lsn};
   }
-  if (state_ == LifecycleState::kStarting) poll_startup();
+  if (state_ == LifecycleState::kStarting && !is_repairing_) poll_startup();
   if (!is_expected_to_run && postgres_process_ && clock_.now_ms() >= sigkill_deadline_ms_)
     postgres_process_->send_signal(SIGKILL);
   return {state_};
 }
 
 // Starts PostgreSQL as a primary or a replica. First removes stale lock files. Such a file may name
-// a zombie process, which PostgreSQL would mistake for a running server. On a replica, also removes
-// the replication slot from its time as a primary, because the unused slot would retain WAL
-// forever.
+// a zombie process, which PostgreSQL would mistake for a running server.
 inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   for (const std::string& file :
        {std::string("data/postmaster.pid"),
@@ -343,11 +385,14 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
       home_.contains("data/PG_VERSION") ? FailureCause::kOther : FailureCause::kDataCorruption;
   home_.remove_all("next");
   block_local_changes(home_);
-  replica_minimum_settings_ =
-      target_state_ == LifecycleState::kReplica ? replica_minimum_settings() : MinimumSettings{};
-  Result<void> setup_result = write_config_files(config_, home_, "data", replica_minimum_settings_);
+  // A primary must have room for its prepared transactions, even after a restore with other settings.
+  minimum_settings_ =
+      target_state_ == LifecycleState::kReplica
+          ? read_control_file().limits()
+          : MinimumSettings{{"max_prepared_transactions", home_.list("data/pg_twophase").size()}};
+  Result<void> setup_result = write_config_files(config_, home_, "data", minimum_settings_);
   if (setup_result && target_state_ == LifecycleState::kReplica) {
-    home_.remove_all("data/pg_replslot/seshat");
+    drop_replication_slots();
     if (!home_.contains("data/standby.signal")) {
       failure_cause_ = FailureCause::kDataCorruption;
       setup_result = Error{home_.absolute_path("data/standby.signal") + " is missing"};
@@ -355,16 +400,50 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   }
   if (!setup_result) return stop_with_error(setup_result.error());
   wal_wait_message_repeats_ = 0;
-  postgres_process_.emplace(
-      home_, Subprocess::Options{
-                 {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
-                 {},
-                 -1,
-                 [this](std::string_view line) { handle_log_line(line); },
-                 nullptr,
-                 max_process_memory_bytes_});
-  early_commit_counter_.set_server_process(&*postgres_process_);
+  wal_waits_after_last_write_.reset();
+  replayed_lsn_ = 0;
+  has_left_recovery_ = false;
+  untried_repair_databases_.clear();
+  if (std::exchange(needs_repair_, false) && target_state_ == LifecycleState::kPrimary) {
+    logger_.warn(
+        "restarts PostgreSQL in single-user mode, to repair the role seshat_admin and the database "
+        "postgres");
+    untried_repair_databases_.assign(kDatabasesForRepair.rbegin(), kDatabasesForRepair.rend());
+  }
+  spawn();
   state_ = LifecycleState::kStarting;
+}
+
+inline void Server::spawn() {
+  Subprocess::Options options{
+      {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
+      {},
+      -1,
+      [this](std::string_view line) { handle_log_line(line); },
+      nullptr,
+      max_process_memory_bytes_};
+  is_repairing_ = !untried_repair_databases_.empty();
+  if (is_repairing_) {
+    const std::string database(untried_repair_databases_.back());
+    untried_repair_databases_.pop_back();
+    options.stdin_file = "script";
+    (void)home_.write_file_atomically(options.stdin_file, regain_access_script(database),
+                                      PostgresHome::Sync::kNo);
+    options.arguments.insert(options.arguments.begin() + 1, {"--single", "-j"});
+    options.arguments.push_back(database);
+  }
+  postgres_process_.emplace(home_, std::move(options));
+  if (!is_repairing_) early_commit_counter_.set_server_process(&*postgres_process_);
+}
+
+// Deletes the slots of a server that is no primary any more. They would keep WAL for ever.
+inline void Server::drop_replication_slots() {
+  for (const std::string& name : home_.list("data/pg_replslot")) {
+    if (name != "seshat")
+      logger_.warn("drops a replication slot, because this node does not have the primary",
+                   {{"slot", name}});
+    home_.remove_all("data/pg_replslot/" + name);
+  }
 }
 
 inline void Server::handle_log_line(std::string_view line) {
@@ -373,8 +452,12 @@ inline void Server::handle_log_line(std::string_view line) {
   if (parsed.reports_corruption()) failure_cause_ = FailureCause::kDataCorruption;
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackendCrash;
+  if (parsed.backend_type == "postmaster" &&
+      parsed.text == "LOG:  database system is ready to accept connections")
+    has_left_recovery_ = true;
   // A replica repeats this line 50 times a second.
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
+    ++wal_wait_count_;
     wal_wait_message_repeats_ =
         std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
     return;
@@ -402,7 +485,7 @@ inline Result<void> Server::swap_in_new_data_dir() {
 // Turns a stopped primary into a replica. Does nothing unless the shutdown was clean and
 // `wal_metadata` covers the shutdown checkpoint. That checkpoint is the primary's last WAL record.
 inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) {
-  auto control_file_values = read_control_file();
+  auto control_file_values = read_control_file().values_by_label;
   const Lsn checkpoint_lsn = parse_lsn(control_file_values["Latest checkpoint location"]);
   if (control_file_values["Database cluster state"] != "shut down" ||
       checkpoint_lsn >= wal_metadata.end_lsn ||
@@ -413,57 +496,22 @@ inline void Server::try_demote_to_standby(const sql::WalMetadata& wal_metadata) 
   (void)home_.write_file_atomically("data/standby.signal", {}, PostgresHome::Sync::kYes);
 }
 
-// Runs pg_controldata, and returns the values that it prints, by label.
-inline std::map<std::string, std::string> Server::read_control_file() {
-  std::map<std::string, std::string> values_by_label;
-  const auto parse_line = [&](std::string_view line) {
-    const auto line_contains = [&](const char* part) {
-      return line.find(part) != std::string_view::npos;
-    };
-    if (line_contains("CRC checksum") || line_contains("global/pg_control"))
-      failure_cause_ = FailureCause::kDataCorruption;
-    const std::size_t colon_offset = line.find(':');
-    const std::size_t value_offset = line.find_first_not_of(": ", colon_offset);
-    if (value_offset != std::string_view::npos)
-      values_by_label.emplace(line.substr(0, colon_offset), line.substr(value_offset));
-  };
-  (void)run_program(
-      home_,
-      {{installation_->bin_dir + "/pg_controldata", home_.path_for_subprocess("data")},
-       {},
-       -1,
-       parse_line},
-      false);
-  return values_by_label;
-}
-
-// Returns the primary's limits, such as max_connections, from PostgreSQL's control file. A
-// replica's limits must be at least as high.
-inline MinimumSettings Server::replica_minimum_settings() {
-  auto control_file_values = read_control_file();
-  return {{"max_connections", parse_uint_or_zero(control_file_values["max_connections setting"])},
-          {"max_locks_per_transaction",
-           parse_uint_or_zero(control_file_values["max_locks_per_xact setting"])},
-          {"max_prepared_transactions",
-           parse_uint_or_zero(control_file_values["max_prepared_xacts setting"])},
-          {"max_worker_processes",
-           parse_uint_or_zero(control_file_values["max_worker_processes setting"])}};
-}
-
 // Checks whether the starting server has reached `target_state_`, and updates `state_`. The
 // last line of postmaster.pid says when the server accepts connections.
 inline void Server::poll_startup() {
   constexpr int kMaxWalWaitMessageRepeats = 500;  // ten seconds, at one retry every 20 ms
-  if (!control_connection_ && wal_wait_message_repeats_ > kMaxWalWaitMessageRepeats) {
+  const bool is_primary = target_state_ == LifecycleState::kPrimary;
+  if (!is_primary && wal_wait_message_repeats_ > kMaxWalWaitMessageRepeats) {
     failure_cause_ = FailureCause::kDataCorruption;
     return stop_with_error({"the replica lacks WAL that it needs to start"});
   }
-  if (!control_connection_ &&
+  if ((is_primary && !has_left_recovery_) ||
       home_.read_file_or_empty("data/postmaster.pid").find("\nready") == std::string::npos)
     return;
   const auto row = query_row("SELECT pg_is_in_recovery()", 1);
-  if (!row) return stop_with_error(row.error());
-  if ((*row)[0] == (target_state_ == LifecycleState::kReplica ? "t" : "f")) state_ = target_state_;
+  if (!row && is_locked_out_ && is_primary) request_repair();
+  if (!row && (is_primary || !is_locked_out_)) return stop_with_error(row.error());
+  if (!row || (*row)[0] == (is_primary ? "f" : "t")) state_ = target_state_;
 }
 
 inline void Server::stop_immediately() {
@@ -486,17 +534,39 @@ inline Result<Server::ReplayProgress> Server::replay_progress(
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
       "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
-      "pg_is_wal_replay_paused()",  // this fails if a superuser has promoted the replica
+      "pg_is_wal_replay_paused(), "         // this fails if a superuser has promoted the replica
+      "current_setting('data_directory')",  // and this if the node is no superuser any more
       3);
-  if (!row) return row.error();
-  if ((*row)[2] == "t") return Error{"the replica restarts, because the primary has higher limits"};
-  ReplayProgress progress{parse_lsn((*row)[0]), (*row)[1] == "t"};
+  if (!row && (control_connection_ || !is_locked_out_)) return row.error();
+  if (row && (*row)[2] == "t")
+    return Error{"the replica restarts, because the primary has higher limits"};
+  ReplayProgress progress = row ? ReplayProgress{parse_lsn((*row)[0]), (*row)[1] == "t"}
+                                : replay_progress_without_login();
+  replayed_lsn_ = progress.replayed_lsn;
   progress.has_replayed_all_wal =
       progress.replayed_lsn >= wal_metadata.end_lsn ||
       (progress.is_waiting_for_wal &&
        progress.replayed_lsn > wal_metadata.current_timeline().start_lsn &&
        wal_files_.is_record_incomplete(wal_metadata.current_timeline().number,
                                        progress.replayed_lsn, wal_metadata.end_lsn));
+  return progress;
+}
+
+// A replica logs each time that it has looked for more WAL in vain. If it has done so after the last
+// write, it has replayed all valid records in its files.
+inline Server::ReplayProgress Server::replay_progress_without_login() {
+  constexpr std::uint64_t kWaitsForFreshSearch = 3;  // two may follow a search that began earlier
+  (void)postgres_process_->drain_output_and_check_alive();
+  if (!wal_waits_after_last_write_) wal_waits_after_last_write_ = wal_wait_count_;
+  if (wal_wait_count_ < *wal_waits_after_last_write_ + kWaitsForFreshSearch) return {replayed_lsn_};
+  ReplayProgress progress{replayed_lsn_, true};
+  if (progress.replayed_lsn == 0)
+    progress.replayed_lsn =
+        parse_lsn(read_control_file().values_by_label["Latest checkpoint's REDO location"]);
+  const ScopedFilesystemUser impersonation = home_.impersonate_owner();
+  Result<WalArchiveReader> reader = WalArchiveReader::open({home_.syscall_path("data/pg_wal")});
+  while (const auto record = reader ? reader->read_record(progress.replayed_lsn) : std::nullopt)
+    progress.replayed_lsn = record->next_record_lsn;
   return progress;
 }
 

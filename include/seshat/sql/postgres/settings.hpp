@@ -24,17 +24,17 @@ namespace seshat::postgres {
 // The PostgreSQL role for clients on the node's own machine. The role is used only while no SQL
 // user has a password.
 inline constexpr std::string_view kPasswordlessLocalRole = "seshat_local";
-// The initial database, owned by the role kPasswordlessLocalRole. `seshat sql user app` renames
-// that role to "app", and gives the role a password.
+// The initial database, owned by the role kPasswordlessLocalRole.
 inline constexpr std::string_view kDefaultDatabase = "app";
-// The pseudo-database in which SQL clients send Redis commands.
-inline constexpr std::string_view kRedisPseudoDatabase = "keys";
 
 // The number of extra connections beyond sql.max_connections. They are reserved for users who have
 // fewer than two connections.
 inline constexpr std::uint64_t kFairShareExtraConnections = 8;
 // The number of extra connections beyond sql.max_connections for clients that are logging in.
 inline constexpr std::uint64_t kExtraLoginConnections = 16;
+// Each subscription needs a replication origin. Before PostgreSQL 18, the limit is that of the slots.
+inline constexpr std::uint64_t kMaxReplicationSlots = 32;
+inline constexpr std::uint64_t kMaxReplicationOrigins = 1024;
 
 using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds of settings, by name
 
@@ -42,7 +42,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
 // first, then sql.settings, and last the settings that users can't change.
 [[nodiscard]] inline std::string postgresql_conf_text(const Config::Sql& sql_config,
                                                       const PostgresHome& home,
-                                                      const MinimumSettings& minimum_settings,
+                                                      MinimumSettings minimum_settings,
                                                       bool is_read_only) {
   // Give PostgreSQL a higher limit than sql.max_connections, which the node enforces itself. Each
   // client counts twice, because the node may open a second connection to the client's database, to
@@ -75,7 +75,7 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
       {{"listen_addresses", ""},
        {"log_line_prefix", std::string(kLogLinePrefix)},
        {"max_connections", std::to_string(connection_limit)},
-       {"max_replication_slots", "32"},
+       {"max_replication_slots", std::to_string(kMaxReplicationSlots)},
        {"max_wal_senders", "32"},
        {"port", std::to_string(static_cast<int>(UnixSocketPort::kLocalServer))},
        // PostgreSQL must not restart itself after a crash. sql::PostgresSupervisor does the restart
@@ -85,6 +85,12 @@ using MinimumSettings = std::map<std::string, std::uint64_t>;  // lower bounds o
        {"synchronous_standby_names", "seshat"},
        {"unix_socket_directories", home.path_for_subprocess()},
        {"wal_sender_timeout", "0"}});
+  if (home.contains(kCopyMarkerFile))
+    settings.insert(settings.end(),
+                    {{"max_logical_replication_workers", "0"}, {"cron.max_running_jobs", "0"}});
+  // A node must be able to open what a node with other settings has stored.
+  if (home.major_version() >= 18)
+    minimum_settings["max_active_replication_origins"] = kMaxReplicationOrigins;
   for (const auto& [name, minimum] : minimum_settings) {
     const auto configured_entry = std::ranges::find(settings.rbegin(), settings.rend(), name,
                                                     &config::SqlSettings::value_type::first);
@@ -128,7 +134,7 @@ inline void block_local_changes(const PostgresHome& home) {
   const std::string superuser(kSuperuserName);
   const std::string pg_hba_text = "local replication " + superuser + " trust\nlocal all " +
                                   superuser + "," + std::string(kPasswordlessLocalRole) +
-                                  ",+seshat_stand_ins trust\nlocal all all scram-sha-256\n";
+                                  " trust\nlocal all all scram-sha-256\n";
   if (Result<void> written =
           home.write_file_atomically(folder + "/pg_hba.conf", pg_hba_text, PostgresHome::Sync::kNo);
       !written)

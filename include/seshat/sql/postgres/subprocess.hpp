@@ -178,8 +178,10 @@ class Subprocess {
     std::array<char, 4096> buffer{};
     const ssize_t size = ::read(output_pipe_.fd(), buffer.data(), buffer.size());
     for (const char c : std::string_view(buffer.data(), std::max<ssize_t>(size, 0))) {
-      if (partial_line_.size() == kMaxLineBytes)
-        handle_output_line(std::exchange(partial_line_, "\t"));
+      if (partial_line_.size() == kMaxLineBytes) {
+        handle_output_line(partial_line_);
+        partial_line_.assign(1, '\t');
+      }
       if (c != '\n') partial_line_ += c;
       if (c == '\n' && !partial_line_.empty()) handle_output_line(std::exchange(partial_line_, {}));
     }
@@ -199,10 +201,9 @@ class Subprocess {
                                           "invalid value",
                                           "unrecognized configuration"};
     // Substrings of error messages that do not explain why the program has failed. These errors
-    // follow from another error, or concern only one client.
+    // follow from another error.
     constexpr std::array kIgnoredErrors = {"the database system is", "contains errors",
-                                           "authentication failed",  "does not exist",
-                                           "terminating connection", "connection to client"};
+                                           "terminating connection"};
     const auto line_contains = [&](const char* part) {
       return line.find(part) != std::string::npos;
     };

@@ -26,7 +26,6 @@
 #include "seshat/base/log.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
-#include "seshat/sql/postgres/schema.hpp"
 
 namespace seshat::postgres {
 
@@ -41,7 +40,7 @@ class SessionWatchdog {
   SessionWatchdog(const PostgresHome& home, std::uint64_t min_free_disk_bytes, Logger logger)
       : home_(home), min_free_disk_bytes_(min_free_disk_bytes), logger_(std::move(logger)) {}
 
-  // Ends sessions that fill the disk, hoard locks, or belong to a locked-out user. Call it every
+  // Ends sessions that fill the disk or hoard locks, and drops slots that fill the disk. Call it every
   // kCheckInterval while PostgreSQL runs. Set `is_lock_table_full` if a new connection has found
   // PostgreSQL's lock table full. Returns whether a session was ended for blocking logins.
   bool end_offending_sessions(bool is_lock_table_full) {
@@ -53,33 +52,11 @@ class SessionWatchdog {
     if (try_yield_to_superuser()) return true;
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
     next_session_check_at_ms_ = clock_.now_ms() + 1'000;
-    undo_unsafe_changes();
+    drop_disk_filling_slots();
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kSessionsBlockingSeshatQuery, "it holds a lock that the node needs");
-    end_sessions(
-        "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_start < statement_timestamp() - "
-        "interval '1 s' AND NOT " +
-            allowed_session_condition_sql(),
-        "its user is locked or removed");
     return false;
-  }
-
-  // Ends the sessions of users who have lost access to the Redis keys. Otherwise a session that has
-  // used SET ROLE would keep that access. Call this function on a replica, just before
-  // end_offending_sessions(): both share one timer, which only the latter resets.
-  void enforce_redis_key_access() {
-    const std::lock_guard lock(mutex_);
-    if (clock_.now_ms() < next_session_check_at_ms_) return;
-    const auto rows = run_query(
-        "SELECT array_agg(oid ORDER BY oid) FROM pg_authid WHERE pg_has_role(oid, "
-        "'seshat_keys', 'MEMBER')");
-    if (!rows || rows->at(0).at(0) == role_oids_with_redis_access_) return;
-    end_sessions("SELECT pid FROM pg_stat_get_activity(NULL) WHERE usesysid = ANY ('" +
-                     role_oids_with_redis_access_ +
-                     "') AND NOT pg_has_role(usesysid, 'seshat_keys', 'MEMBER')",
-                 "its user may no longer use keys");
-    if (connection_) role_oids_with_redis_access_ = rows->at(0).at(0);
   }
 
   // Ends sessions to make room in the lock table of a PostgreSQL replica. WAL replay needs locks,
@@ -127,7 +104,7 @@ class SessionWatchdog {
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do.
-  // Cancels an attempt to drop the database `postgres`, without which no node could start.
+  // Cancels an attempt to drop the database `postgres`, whose repair needs a restart.
   static constexpr std::string_view kWaitingSuperusersQuery =
       R"sql(SELECT WHERE pg_stat_clear_snapshot() IS NULL;
     SELECT CASE locktype WHEN 'object' THEN pg_cancel_backend(pid) END FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
@@ -182,22 +159,21 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   static constexpr std::string_view kWritingSessionsQuery =
       "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_xid IS NOT NULL";
 
-  // Undoes a superuser's changes that would lock the nodes out, let all commits skip replication,
-  // or hide the warnings of early_commits.hpp.
-  void undo_unsafe_changes() {
-    const auto repairs = run_query(R"sql(SELECT * FROM (
-      SELECT 'UPDATE pg_database SET datallowconn = true WHERE oid = ' || oid FROM pg_database WHERE datname = 'postgres' AND NOT datallowconn
-      UNION ALL SELECT 'ALTER ROLE seshat_admin LOGIN' FROM pg_authid WHERE oid = 10 AND NOT rolcanlogin
-      UNION ALL SELECT format('ALTER ROLE %s %s RESET %s', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'),
-          (SELECT format('IN DATABASE %I', datname) FROM pg_database WHERE oid = setdatabase), split_part(setting, '=', 1))
-        FROM pg_db_role_setting, unnest(setconfig) AS setting WHERE setting ~ '^(log_min_messages|log_error_verbosity|lc_messages)='
-          OR setting ~ '^synchronous_commit=' AND setdatabase = 0 AND setrole IN (0, 10)) AS repairs
-      WHERE NOT pg_is_in_recovery() LIMIT 1)sql");
-    if (!repairs || repairs->empty()) return;
-    logger_.warn(
-        "undoes a change of the SQL administrator, because Seshat depends on the old value",
-        {{"statement", repairs->at(0).at(0)}});
-    (void)run_query(repairs->at(0).at(0) + "; COMMIT; " + std::string(kLockCatalogsSql));
+  // Drops each replication slot that keeps more WAL than the disk has free, unless the node uses it.
+  // PostgreSQL's max_slot_wal_keep_size would also apply to the node's own slots.
+  void drop_disk_filling_slots() {
+    const std::uint64_t free_bytes =
+        std::max(home_.free_disk_bytes(), min_free_disk_bytes_) - min_free_disk_bytes_;
+    const auto slots = run_query(R"sql(SELECT slot_name,
+        CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+      FROM pg_get_replication_slots() LEFT JOIN pg_stat_get_activity(NULL) ON pid = active_pid
+      WHERE slot_name <> 'seshat' AND usesysid IS DISTINCT FROM 10
+        AND CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn
+          > greatest(pg_size_bytes(current_setting('wal_keep_size')), )sql" +
+                                 std::to_string(free_bytes) + ")");
+    for (const Connection::Row& slot : slots ? *slots : Connection::Rows())
+      logger_.warn("drops a replication slot, because it keeps more WAL than the disk has free",
+                   {{"slot", slot.at(0)}});
   }
   // Releases the catalog locks until the next call if a superuser waits for one.
   [[nodiscard]] bool try_yield_to_superuser() {
@@ -286,7 +262,6 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   std::map<std::string, std::uint64_t> ban_end_ms_by_role_;
   std::mutex mutex_;  // guards the members below
   std::unique_ptr<Connection> connection_;
-  std::string role_oids_with_redis_access_ = "{}";  // an SQL array of role oids
   std::uint64_t next_session_check_at_ms_ = 0;
   // The baseline for free disk space. If the free space falls more than `min_free_disk_bytes_ / 8`
   // below this baseline, the sessions that write are ended.

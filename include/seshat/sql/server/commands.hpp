@@ -1,13 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/server/commands.hpp - the subcommands of SESHAT.SQL.
 //
-//   STATUS   LOG [count]   CLONE   EXTENSION name database [UPDATE|DROP]
-//   USERS    USER name password    READER name database password    OPERATOR name password
-//   KEYS name ON|OFF   LOCK name   UNLOCK name   REMOVE name [FORCE]
-//   GROUP name   MEMBER name group ON|OFF
-//   BACKUP BEGIN | READ id | PAUSE id | RESUME id
+//   STATUS   LOG [count]   CLONE   BACKUP BEGIN | READ id | PAUSE id | RESUME id
 //
-// The subcommands work on any node, because they connect to the primary as SQL clients do.
+// They work on any node. None of them changes a role or a database.
 //
 // Threads: any. Every function blocks its caller, until the primary answers or disconnects.
 #ifndef SESHAT_SQL_SERVER_COMMANDS_HPP
@@ -28,18 +24,18 @@
 #include <vector>
 
 #include "seshat/base/clock.hpp"
+#include "seshat/base/log.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/sql/postgres/base_backup.hpp"
 #include "seshat/sql/postgres/connection.hpp"
-#include "seshat/sql/postgres/extensions.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/settings.hpp"
 #include "seshat/sql/postgres/subprocess.hpp"
+#include "seshat/sql/removed_commands.hpp"
 #include "seshat/sql/server/status.hpp"
-#include "seshat/sql/server/users.hpp"
 
 namespace seshat::sql_server {
 
@@ -63,8 +59,9 @@ class AdminCommands {
     const SharedStatus::StatusPtr status = environment_.shared_status.current();
     if (subcommand == "status" && args.size() == 1) {
       write_status_reply(*status, reply);
-    } else if (subcommand == "users" && args.size() == 1 && status->is_accepting_clients()) {
-      write_users_reply(reply);
+    } else if (std::string sql = sql::replacement_sql(args); !sql.empty()) {
+      std::ranges::replace(sql, '\n', ' ');
+      reply.error("ERR " + std::string(sql::kUseSqlAdvice) + " " + escape_control_characters(sql));
     } else if (const Result<std::string> reply_text =
                    run_subcommand(subcommand, std::span(args).subspan(1), *status);
                reply_text) {
@@ -90,7 +87,6 @@ class AdminCommands {
  private:
   static constexpr std::uint64_t kBackupIdleTimeoutMs = 30'000;
 
-  using Connection = postgres::Connection;
   using Arguments = std::span<const std::string>;
   // A running SQL backup, and when a client last used it.
   struct RunningBackup {
@@ -101,8 +97,6 @@ class AdminCommands {
   [[nodiscard]] Result<std::string> run_subcommand(const std::string& subcommand, Arguments args,
                                                    const ServiceStatus& status) {
     if (!status.is_accepting_clients()) return Error{status.why_not_serving()};
-    if (subcommand == "extension" && (args.size() == 2 || args.size() == 3))
-      return change_extension(args, status);
     if (subcommand == "log" && args.size() <= 1)
       return dump_wal_records(args.empty() ? "20" : args[0], status);
     if (subcommand == "clone" && args.empty()) return request_clone(status);
@@ -110,26 +104,10 @@ class AdminCommands {
       return begin_backup(status);
     if (subcommand == "backup" && args.size() == 2)
       return run_backup_step(to_lower(args[0]), args[1]);
-    return run_user_subcommand(subcommand, args);
-  }
-  [[nodiscard]] std::uint32_t postgres_major_version() const {
-    return environment_.shared_status.current()->group_view.wal_metadata.database.major_version;
-  }
-  [[nodiscard]] Result<std::unique_ptr<Connection>> connect_to_primary(
-      const std::string& database) const {
-    if (database == postgres::kRedisPseudoDatabase) return Error{"keys is not an SQL database"};
-    return Connection::open(
-        environment_.home,
-        {postgres::UnixSocketPort::kPrimary, database, false, {}, postgres_major_version()});
+    return Error{"syntax error: SESHAT.SQL STATUS | LOG [count] | CLONE | BACKUP step [id]"};
   }
 
   static void write_status_reply(const ServiceStatus& status, resp::Writer& reply);
-  void write_users_reply(resp::Writer& reply) const;
-  [[nodiscard]] Result<std::string> run_user_subcommand(const std::string& subcommand,
-                                                        Arguments args) const;
-  // Installs, updates or drops a PostgreSQL extension.
-  [[nodiscard]] Result<std::string> change_extension(Arguments args,
-                                                     const ServiceStatus& status) const;
   [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count_arg,
                                                      const ServiceStatus& status) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
@@ -169,85 +147,6 @@ inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp:
     reply.field("wal", postgres::format_lsn(report.wal_lsn));
     reply.field("lag-bytes", report.replay_lag_bytes);
   }
-}
-
-inline void AdminCommands::write_users_reply(resp::Writer& reply) const {
-  const auto primary_connection = connect_to_primary("postgres");
-  const auto rows = primary_connection ? RoleAdministration::list(**primary_connection)
-                                       : primary_connection.error();
-  if (!rows) return reply.error("ERR " + rows.error().text);
-  reply.array(rows->size());
-  for (const Connection::Row& row : *rows) {
-    reply.map(7);
-    reply.field("name", row.at(0));
-    reply.field("kind", row.at(1));
-    reply.field("keys", row.at(2) == "t" ? "yes" : "no");
-    reply.field("locked", row.at(3) == "t" && row.at(1) != "group" ? "yes" : "no");
-    reply.field("connections", postgres::parse_uint_or_zero(row.at(4)));
-    reply.field("databases", row.at(6));
-    reply.field("groups", row.at(5));
-  }
-}
-
-inline Result<std::string> AdminCommands::run_user_subcommand(const std::string& subcommand,
-                                                              Arguments args) const {
-  const auto primary_connection = connect_to_primary("postgres");
-  if (!primary_connection) return primary_connection.error();
-  RoleAdministration role(
-      environment_.home, **primary_connection,
-      {.port = postgres::UnixSocketPort::kPrimary, .major_version = postgres_major_version()},
-      args.empty() ? "" : args[0]);
-  const auto is = [&](const char* name, std::size_t count) {
-    return subcommand == name && args.size() == count;
-  };
-  const std::string last_word = args.empty() ? "" : to_lower(args.back());
-  const bool has_switch = last_word == "on" || last_word == "off";
-  if (is("user", 2)) return role.make_user(args[1]);
-  if (is("reader", 3)) return role.make_reader(args[1], args[2]);
-  if (is("operator", 2)) return role.make_operator(args[1]);
-  if (is("group", 1)) return role.make_group();
-  if (is("keys", 2) && has_switch) return role.set_key_access(last_word == "on");
-  if (is("member", 3) && has_switch) return role.set_membership(args[1], last_word == "on");
-  if (is("lock", 1) || is("unlock", 1)) return role.set_locked(subcommand == "lock");
-  if (is("remove", 1) || (is("remove", 2) && last_word == "force"))
-    return role.remove(args.size() == 2);
-  return Error{
-      "syntax error: SESHAT.SQL STATUS | USERS | USER name password | READER name database "
-      "password | OPERATOR name password | KEYS name ON|OFF | GROUP name | MEMBER name group "
-      "ON|OFF | LOCK name | UNLOCK name | REMOVE name [FORCE] | EXTENSION name database "
-      "[UPDATE|DROP] | LOG [count] | CLONE | BACKUP step [id]"};
-}
-
-// Installs, updates or drops an extension. Installing or updating requires the extension's files on
-// every node. Otherwise the extension would stop working after a failover.
-inline Result<std::string> AdminCommands::change_extension(Arguments args,
-                                                           const ServiceStatus& status) const {
-  const std::string& extension_name = args[0];
-  const std::string& database = args[1];
-  const std::string action = args.size() == 3 ? to_lower(args[2]) : "";
-  if (!action.empty() && action != "update" && action != "drop")
-    return Error{"say: seshat sql extension NAME DATABASE [update|drop]"};
-  for (const NodeId node : action == "drop" ? std::vector<NodeId>() : status.group_view.members) {
-    const auto make_missing_files_error = [&](const char* problem, const char* advice) {
-      return Error{"node " + std::to_string(node.value) + problem + extension_name + advice +
-                   "; nothing was done"};
-    };
-    if (!status.reports.contains(node))
-      return make_missing_files_error(" is silent, so it may lack the files of ", "");
-    if (std::ranges::count(split(status.report_of(node).extensions, " "), extension_name) == 0) {
-      return make_missing_files_error(" lacks the files of the extension ",
-                                      ": install its package on every node");
-    }
-  }
-  const auto primary_connection = connect_to_primary(database);
-  if (!primary_connection) return primary_connection.error();
-  Result<std::string> extension_version =
-      postgres::change_extension(**primary_connection, extension_name, action);
-  if (!extension_version) return extension_version;
-  if (action == "drop")
-    return "dropped the extension " + extension_name + " from the database " + database;
-  return "the database " + database + " has the extension " + extension_name + ", version " +
-         *extension_version;
 }
 
 // Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A

@@ -17,49 +17,30 @@
 #include "seshat/sql/postgres/databases.hpp"
 #include "seshat/sql/postgres/outbox.hpp"
 #include "seshat/sql/postgres/probe.hpp"
-#include "seshat/sql/server/users.hpp"
+#include "seshat/sql/server/upkeep.hpp"
 
 namespace seshat::sql_server {
 
 // The components that exist only while this node's PostgreSQL server is the primary.
 class PrimaryServices {
  public:
+  // Prepares the primary for clients. Sets `needs_repair` if it must first restart with a repair.
   [[nodiscard]] static Result<std::shared_ptr<PrimaryServices>> start(
       const postgres::Outbox::Environment& environment, const Clock& clock,
-      const std::string& admin_password) {
-    const auto control_connection = postgres::open_control_connection(environment.home);
-    if (!control_connection) return control_connection.error();
-    const Result<void> upgraded =
-        postgres::upgrade_roles_and_template0(environment.home, **control_connection);
-    if (!upgraded) return upgraded.error();
-    // Background workers, such as pg_cron's, use this role in users' databases.
-    if (const Result<void> altered =
-            (*control_connection)
-                ->execute("SET LOCAL lock_timeout = '1s'; ALTER ROLE seshat_admin SET search_path "
-                          "= pg_catalog, pg_temp");
-        !altered)
-      environment.logger.error("the search path of seshat_admin was not set",
-                               {{"reason", altered.error().text}});
-    if (!admin_password.empty()) {
-      const auto made = RoleAdministration(environment.home, **control_connection, {}, "postgres")
-                            .make_administrator(admin_password);
-      if (!made)
-        environment.logger.error("sql.admin_password was not applied",
-                                 {{"reason", made.error().text}});
-    }
-    const auto rows =
-        (*control_connection)
-            ->query("SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
-    if (!rows) return rows.error();
-    std::set<postgres::Oid> database_oids;
-    for (const auto& row : *rows) database_oids.insert(postgres::parse_uint_or_zero(row.at(0)));
-    return std::make_shared<PrimaryServices>(environment, clock, database_oids);
+      const Config::Sql& config, bool& needs_repair) {
+    auto upkeep = std::make_unique<Upkeep>(environment.home, config, environment.logger);
+    const Result<std::set<postgres::Oid>> database_oids = upkeep->prepare_for_clients();
+    needs_repair = upkeep->needs_restart();
+    if (!database_oids) return database_oids.error();
+    return std::make_shared<PrimaryServices>(environment, clock, *database_oids, std::move(upkeep));
   }
   PrimaryServices(const postgres::Outbox::Environment& environment, const Clock& clock,
-                  const std::set<postgres::Oid>& database_oids)
+                  const std::set<postgres::Oid>& database_oids, std::unique_ptr<Upkeep> own_upkeep)
       : outbox(environment, database_oids),
         health_probe(environment.home, clock),
+        upkeep(std::move(own_upkeep)),
         home_(environment.home),
+        clock_(clock),
         accepted_database_oids_(database_oids) {}
 
   // A function that returns why the named locale can't be used, or "" if it can.
@@ -111,20 +92,44 @@ class PrimaryServices {
     const std::lock_guard lock(mutex_);
     oids_with_schema_.insert(oid);
   }
+  // Notes that a client has got an error which a damaged schema `seshat` could cause.
+  void suspect_schema(postgres::Oid oid) {
+    const std::lock_guard lock(mutex_);
+    if (oids_with_schema_.contains(oid)) suspect_oids_.insert(oid);
+  }
+  // Repairs what a superuser has damaged. One thread calls it every Upkeep::kInterval. Most errors
+  // of clients have other causes, so it checks at most one schema in kSchemaCheckIntervalMs.
+  void repair() {
+    constexpr std::uint64_t kSchemaCheckIntervalMs = 3'000;
+    upkeep->repair_roles();
+    std::unique_lock lock(mutex_);
+    if (suspect_oids_.empty() || clock_.now_ms() < next_schema_check_at_ms_) return;
+    const auto next = suspect_oids_.upper_bound(last_checked_oid_);
+    last_checked_oid_ =
+        suspect_oids_.extract(next == suspect_oids_.end() ? suspect_oids_.begin() : next).value();
+    next_schema_check_at_ms_ = clock_.now_ms() + kSchemaCheckIntervalMs;
+    lock.unlock();
+    upkeep->repair_schema(last_checked_oid_);
+  }
 
   // Delivers the Redis commands of committed SQL transactions to their shards.
   postgres::Outbox outbox;
   // A health check that connects to the primary and commits, as a client would.
   postgres::HealthProbe health_probe;
+  const std::unique_ptr<Upkeep> upkeep;
 
  private:
   const postgres::PostgresHome& home_;
+  const Clock& clock_;
   std::mutex mutex_;  // guards the members below
   // The databases to which clients may connect; see is_database_accepted().
   std::set<postgres::Oid> accepted_database_oids_;
   // The databases that have failed the locale check of accept_or_drop_new_databases().
   std::set<postgres::Oid> refused_database_oids_;
   std::set<postgres::Oid> oids_with_schema_;
+  std::set<postgres::Oid> suspect_oids_;
+  postgres::Oid last_checked_oid_ = 0;
+  std::uint64_t next_schema_check_at_ms_ = 0;
 };
 
 }  // namespace seshat::sql_server

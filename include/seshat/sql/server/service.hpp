@@ -6,7 +6,7 @@
 //   ports, tunnels ───────────────────> SessionRegistry       SESHAT.SQL ──> AdminCommands
 //
 // Threads: the supervisor thread may block on the disk or on PostgreSQL. While it is blocked, a
-//          watchdog thread publishes the status instead. HealthProbe, SessionWatchdog and
+//          watchdog thread publishes the status instead. HealthProbe, SessionWatchdog, Upkeep and
 //          WalArchiver have a thread each. The event loop only delivers messages to this class.
 #ifndef SESHAT_SQL_SERVER_SERVICE_HPP
 #define SESHAT_SQL_SERVER_SERVICE_HPP
@@ -140,15 +140,11 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     supervisor_wakeup_.notify_one();
   }
 
-  [[nodiscard]] bool is_replica_port_configured() const {
-    return !environment_.config.sql.replica_addr.empty();
-  }
-
   // ---- The supervisor thread
   void run_supervisor_loop();
   // Runs one sql::PostgresSupervisor::step(), and publishes the new SQL status.
-  void step_supervisor(sql::PostgresSupervisor& supervisor, const postgres::Server& server);
-  // Fills `report` with PostgreSQL's version and the installed extensions and locales.
+  void step_supervisor(sql::PostgresSupervisor& supervisor, postgres::Server& server);
+  // Fills `report` with PostgreSQL's version and the installed locales.
   void add_installation_to_report(sql::PostgresReport& report,
                                   const postgres::Installation& installation);
 
@@ -201,9 +197,6 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   // Whether the SQL backup file that `seshat restore` may have left on disk still has to be
   // deleted.
   bool should_remove_restored_file_ = true;
-  // The names of the installed PostgreSQL extensions, separated by spaces.
-  std::string installed_extensions_;
-  std::uint64_t next_extension_scan_at_ms_ = 0;
   // The names of the locales installed on this machine, separated by spaces.
   std::string installed_locales_;
   std::uint64_t next_locale_scan_at_ms_ = 0;
@@ -292,7 +285,6 @@ inline void Service::start_periodic_threads() {
       "seshat-guard", postgres::SessionWatchdog::kCheckInterval, [this] {
         const SharedStatus::StatusPtr status = shared_status_.current();
         if (status->own_report().state == sql::PostgresState::kReplica) {
-          if (is_replica_port_configured()) session_watchdog_.enforce_redis_key_access();
           if (session_registry_.has_replica_port_clients())
             session_watchdog_.free_locks_for_replay();
           session_watchdog_.end_offending_sessions(false);
@@ -303,6 +295,10 @@ inline void Service::start_periodic_threads() {
         if (session_watchdog_.end_offending_sessions(probe.take_lock_table_full_flag()))
           probe.restart_hang_timers();
       });
+  periodic_threads_.emplace_back().start("seshat-upkeep", Upkeep::kInterval, [this] {
+    if (const auto primary_services = shared_status_.current()->primary_services)
+      primary_services->repair();
+  });
   if (environment_.config.sql.archive_dir.empty()) return;
   periodic_threads_.emplace_back().start("seshat-archive", postgres::WalArchiver::kArchiveInterval,
                                          [this] { wal_archiver_.archive_new_wal(); });
@@ -340,10 +336,14 @@ inline void Service::run_supervisor_loop() {
 // `primary_services_` to match PostgreSQL's role. The order matters: the new status lets clients
 // in, and the outbox must already be running to see their calls of seshat.at_commit().
 inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
-                                     const postgres::Server& server) {
+                                     postgres::Server& server) {
   if (is_clone_requested_.exchange(false)) supervisor.request_clone();
   if (should_restart_primary_.exchange(false) && primary_services_)
     supervisor.stop_postgres_for_restart({"the primary has stopped serving"});
+  if (primary_services_ && primary_services_->upkeep->needs_restart()) {
+    server.request_repair();
+    supervisor.stop_postgres_for_restart({"a superuser has locked the node out"});
+  }
   supervisor.set_first_unarchived_piece(wal_archiver_.next_piece_to_archive());
   if (supervisor.own_report().state == sql::PostgresState::kReplica &&
       session_registry_.has_replica_port_clients())
@@ -353,13 +353,15 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   if (supervisor.own_report().primary_term != Term{} && !primary_services_) {
     const std::size_t max_outbox_workers =
         environment_.config.sql.max_connections + postgres::kFairShareExtraConnections;
-    auto new_primary_services = PrimaryServices::start(
-        {home_, environment_.redis_bridge, outbox_command_counts_, logger_,
-         group_view.wal_metadata.database, group_view.database_history_id(), max_outbox_workers},
-        clock_, environment_.config.sql.admin_password);
+    bool needs_repair = false;
+    auto new_primary_services =
+        PrimaryServices::start({home_, environment_.redis_bridge, outbox_command_counts_, logger_,
+                                group_view.database_history_id(), max_outbox_workers},
+                               clock_, environment_.config.sql, needs_repair);
+    if (needs_repair) server.request_repair();
     if (!new_primary_services)
       supervisor.stop_postgres_for_restart(
-          {"the outbox can't start: " + new_primary_services.error().text});
+          {"the primary is not ready: " + new_primary_services.error().text});
     if (new_primary_services) primary_services_ = *std::move(new_primary_services);
   }
   sql::PostgresReport report = supervisor.own_report();
@@ -385,10 +387,6 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
 
 inline void Service::add_installation_to_report(sql::PostgresReport& report,
                                                 const postgres::Installation& installation) {
-  if (clock_.now_ms() >= next_extension_scan_at_ms_) {
-    next_extension_scan_at_ms_ = clock_.now_ms() + 4 * sql::PostgresReportTable::kReportIntervalMs;
-    installed_extensions_ = postgres::available_extensions(installation);
-  }
   if (clock_.now_ms() >= next_locale_scan_at_ms_) {
     next_locale_scan_at_ms_ = clock_.now_ms() + 10'000;
     installed_locales_.clear();
@@ -399,7 +397,6 @@ inline void Service::add_installation_to_report(sql::PostgresReport& report,
       installed_locales_.clear();
   }
   report.version = installation.version;
-  report.extensions = installed_extensions_;
   report.locales = installed_locales_;
 }
 

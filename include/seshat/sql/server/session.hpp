@@ -172,6 +172,7 @@ class Session {
     kOther,
     kReadOnlyError,
     kBlockedChange,
+    kPossibleDamage,  // an error that damage to the schema `seshat` could cause
     kEarlyCommit,
     kSubscriptionCreated,
     kDatabaseCreated,
@@ -248,8 +249,6 @@ class Session {
   [[nodiscard]] MaybeFatalError log_in();
   // Checks that the logged-in user may connect, and reserves a connection slot for the user.
   [[nodiscard]] MaybeFatalError authorize();
-  // Reconnects an operator's session as a role that has only the rights of the database's owner.
-  [[nodiscard]] MaybeFatalError reconnect_as_stand_in_role(std::string& startup_messages);
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeFatalError relay_until_closed();
   // The next four functions decide whether the Relay may forward bytes. Only await_*() may block.
@@ -289,7 +288,6 @@ class Session {
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
-  LoginAuthorizer::SessionRights session_rights_;
   // The user in whose name this session holds a connection slot, if any.
   std::optional<std::string> user_holding_connection_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
@@ -359,6 +357,8 @@ inline Session::MaybeFatalError Session::serve_redis_calls_from_sql() {
 
 inline Session::MaybeFatalError Session::serve_internal_client() {
   if (uses_redis_pseudo_database_ && primary_services_) return pause_outbox_for_backup();
+  first_packet_.parameters.merge(
+      postgres::own_session_settings(environment_.home));  // for PostgreSQL's programs
   if (!server_pipe_->write(
           pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version)))
     return primary_lost_error();
@@ -526,7 +526,8 @@ inline Session::MaybeFatalError Session::prepare_startup_parameters() {
   const std::string user = parameters["user"];
   if (user == postgres::kSuperuserName || user == postgres::kPasswordlessLocalRole) {
     return FatalError{
-        "28000", "the user " + user + " is for Seshat itself; `seshat sql user NAME` makes others"};
+        "28000", "the user " + user +
+                     " is for Seshat itself; with sql.admin_password, the superuser is postgres"};
   }
   // Refuse replication clients: they would take replication slots that nodes need to clone the
   // database.
@@ -549,8 +550,8 @@ inline Session::MaybeFatalError Session::prepare_startup_parameters() {
   if (*has_passwords) return std::nullopt;
   if (client_kind_ != ClientKind::kLocalClient) {
     return FatalError{"28000",
-                      "this client needs a password, but no SQL user has one yet: run `seshat sql "
-                      "user NAME` on a node, or set sql.admin_password"};
+                      "this client needs a password, but no SQL user has one yet: set "
+                      "sql.admin_password, and log in as postgres"};
   }
   if (parameters["database"] == user) {
     const Result<bool> database_exists = environment_.login_authorizer.has_database(user);
@@ -570,8 +571,7 @@ inline Session::MaybeFatalError Session::forward_cancel_request() {
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
 inline Session::MaybeFatalError Session::log_in() {
-  const std::shared_ptr<Pipe> initial_server_pipe = server_pipe_;
-  postgres::PgMessageReader server_reader(*initial_server_pipe, kMaxLoginMessageBytes);
+  postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
   postgres::PgMessageReader client_reader(*client_pipe_, kMaxLoginMessageBytes,
                                           std::exchange(unprocessed_input_, {}));
   const bool needs_password = server_route_ != ServerRoute::kTunnel &&
@@ -579,9 +579,6 @@ inline Session::MaybeFatalError Session::log_in() {
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent_messages;
-  // Offset in `unsent_messages` of the messages after AuthenticationOk.
-  std::size_t post_auth_messages_offset = 0;
-
   bool was_password_requested = false;
   while (server_reader.type() != 'Z') {
     if (!server_reader.read_next()) return make_cannot_connect_error("the primary is changing");
@@ -595,11 +592,9 @@ inline Session::MaybeFatalError Session::log_in() {
       (void)client_pipe_->write(unsent_messages);
       return std::nullopt;
     }
-    if (server_reader.type() == 'R' && pid_or_auth_code == 0) {
-      if (needs_password && !was_password_requested)
-        return FatalError{"28000", "this role is for Seshat itself"};
-      post_auth_messages_offset = unsent_messages.size();
-    }
+    if (server_reader.type() == 'R' && pid_or_auth_code == 0 && needs_password &&
+        !was_password_requested)
+      return FatalError{"28000", "this role is for Seshat itself"};
     if (server_reader.type() != 'R' || (pid_or_auth_code != 10 && pid_or_auth_code != 11))
       continue;  // only the SCRAM authentication requests (codes 10 and 11) need a response
     was_password_requested = true;
@@ -609,12 +604,6 @@ inline Session::MaybeFatalError Session::log_in() {
   }
   if (MaybeFatalError fatal_error = authorize()) return fatal_error;
   std::string_view unread_server_bytes = server_reader.unread_bytes();
-  if (!session_rights_.stand_in_role.empty()) {
-    unsent_messages.resize(post_auth_messages_offset);
-    unread_server_bytes = {};
-    if (MaybeFatalError fatal_error = reconnect_as_stand_in_role(unsent_messages))
-      return fatal_error;
-  }
   unprocessed_input_ = client_reader.unread_bytes();
   is_passwordless_login_ = is_tcp_client() && !was_password_requested;
   has_logged_in_ = true;
@@ -623,39 +612,6 @@ inline Session::MaybeFatalError Session::log_in() {
       !client_pipe_->write(unread_server_bytes))
     has_logged_in_ = false;
   return std::nullopt;
-}
-
-// Reconnects an operator's session as the role `session_rights_.stand_in_role`, which has only the
-// rights of the database's owner (sql/server/logins.hpp). Appends what the server sends at startup
-// to `startup_messages`.
-inline Session::MaybeFatalError Session::reconnect_as_stand_in_role(std::string& startup_messages) {
-  const Result<void> role_ensured =
-      environment_.login_authorizer.ensure_stand_in_role(session_rights_);
-  const auto socket = role_ensured
-                          ? environment_.home.connect(postgres::UnixSocketPort::kLocalServer)
-                          : role_ensured.error();
-  if (!socket) return FatalError{"57P03", socket.error().text};
-  {
-    const std::lock_guard lock(mutex_);
-    if (has_ended_) return make_cannot_connect_error("the primary is changing");
-    server_pipe_ = *socket;
-  }
-  pgwire::StartupParameters parameters = first_packet_.parameters;
-  parameters["user"] = session_rights_.stand_in_role;
-  parameters.emplace("role", session_rights_.database_owner);
-  (void)server_pipe_->write(pgwire::encode_startup_message(parameters, first_packet_.version));
-  for (postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
-       server_reader.read_next();) {
-    const char type = server_reader.type();
-    if (type == 'E')
-      return FatalError{"28000", std::string(pgwire::find_error_field(server_reader.body(), 'M'))};
-    if (type == 'K') backend_pid_ = pgwire::Reader(server_reader.body()).read_integer(4);
-    // Skip the authentication ('R') and protocol version ('v') messages, because the client gets
-    // them from its original login.
-    if (type != 'R' && type != 'v') startup_messages += server_reader.encoded_message();
-    if (type == 'Z') return std::nullopt;
-  }
-  return make_cannot_connect_error("the primary is changing");
 }
 
 inline Session::MaybeFatalError Session::authorize() {
@@ -669,29 +625,19 @@ inline Session::MaybeFatalError Session::authorize() {
   if (!environment_.login_authorizer.try_acquire_connection_slot(user, rights->may_use_spare_slot))
     return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
   user_holding_connection_slot_ = user;
-  session_rights_ = *rights;
   if (server_route_ == ServerRoute::kTunnel)
     return std::nullopt;  // the leader has done the checks below
   if (rights->is_superuser && environment_.config.sql.admin_password.empty())
     return FatalError{"28000", "a superuser may log in only if all nodes have sql.admin_password"};
-  if (rights->is_privileged_operator)
-    return FatalError{
-        "28000",
-        "this operator could become a superuser, through the database's owner or through a user: "
-        "use the administrator, or let it run REVOKE that_user FROM seshat_operator"};
-  if (!rights->is_login_enabled)
-    return FatalError{"28000", "the maker of the role " + user + " is locked or gone"};
+  if (!rights->refusal.empty())
+    return FatalError{rights->refusal.starts_with("permission") ? "42501" : "28000",
+                      rights->refusal};
   if (server_route_ == ServerRoute::kReplica && environment_.session_watchdog.is_role_banned(user))
     return FatalError{
         "53200", "this replica refuses " + user +
                      " for ten minutes, because its advisory locks have filled the lock table"};
   if (uses_redis_pseudo_database_ && !rights->may_use_redis_keys)
-    return FatalError{"42501", "permission denied for the keys: see `seshat sql keys`"};
-  if (!rights->may_connect_to_database) {
-    return FatalError{
-        "42501", "permission denied for this database: its owner must GRANT CONNECT to " + user +
-                     " by name"};
-  }
+    return FatalError{"42501", "permission denied for the keys: the user needs GRANT seshat_keys"};
   if (!primary_services_ || !primary_services_->is_known_to_have_schema(rights->database_oid))
     schema_ = Schema::kUnknown;
   if (!primary_services_) return std::nullopt;
@@ -731,9 +677,7 @@ inline bool Session::await_request_approved() {
   schema_ = Schema::kUnknown;
   const auto rights = environment_.login_authorizer.query_session_rights(backend_pid_);
   if (!rights || !rights->may_use_redis_keys) return true;
-  const Result<void> created = postgres::ensure_schema(
-      environment_.home, rights->database_oid,
-      environment_.shared_status.current()->group_view.wal_metadata.database.major_version);
+  const Result<void> created = postgres::ensure_schema(environment_.home, rights->database_oid);
   if (created) schema_ = Schema::kSettled;
   if (created && primary_services_) primary_services_->record_schema(database_oid_);
   if (!created)
@@ -772,6 +716,10 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
     return ReplyKind::kReadOnlyError;
   if (type == 'E' && !postgres::explain_blocked_change(reply.body()).empty())
     return ReplyKind::kBlockedChange;
+  if (const std::string_view sqlstate =
+          type == 'E' ? pgwire::find_error_field(reply.body(), 'C') : "";
+      sqlstate.starts_with("42") || sqlstate == "3F000")
+    return ReplyKind::kPossibleDamage;
   if (type == 'N' && pgwire::find_error_field(reply.body(), 'R') == "SyncRepWaitForLSN")
     return ReplyKind::kEarlyCommit;
   const std::string_view command_tag =
@@ -836,7 +784,10 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
         "subscriptions run only with max_logical_replication_workers in sql.settings, and a "
         "failover can lose their rows unless they have synchronous_commit = on");
   if (kind == ReplyKind::kEarlyCommit) environment_.reply_gate.count_early_commit();
-  if (kind == ReplyKind::kOther || kind == ReplyKind::kEarlyCommit) return "";
+  if (kind == ReplyKind::kPossibleDamage) primary_services_->suspect_schema(database_oid_);
+  if (kind == ReplyKind::kOther || kind == ReplyKind::kEarlyCommit ||
+      kind == ReplyKind::kPossibleDamage)
+    return "";
   const std::optional<std::string> warning = primary_services_->outbox.await_commands(
       database_oid_, kind == ReplyKind::kPreparedCommit ? 0 : backend_pid_);
   return warning ? std::optional(encode_warning("01000", *warning)) : std::nullopt;

@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/sql/server/old_roles.hpp - keeps the roles that release 1.2 has made from gaining a right.
+//
+// That release marked its roles as members of seshat_users, seshat_readers, seshat_groups,
+// seshat_operator and seshat_stand_ins, and refused some logins that PostgreSQL allows. Those logins
+// stay refused until the administrator revokes the membership. A newer cluster has no such roles.
+//
+// Threads: any.
+#ifndef SESHAT_SQL_SERVER_OLD_ROLES_HPP
+#define SESHAT_SQL_SERVER_OLD_ROLES_HPP
+
+#include <string_view>
+
+namespace seshat::sql_server {
+
+// Begins a query, and defines these tables:
+//   creators   Since PostgreSQL 16, the bootstrap superuser (oid 10) grants a role's creator the
+//              ADMIN option and nothing else. Roles that a superuser creates have no row.
+//   old_roles  the marked roles, and all that they have created
+inline constexpr std::string_view kWithOldRolesSql = R"sql(WITH RECURSIVE
+  creators AS (SELECT member AS creator, roleid AS id FROM pg_auth_members m
+    WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'),
+  old_roles AS (
+    SELECT member AS id, rolcanlogin OR roleid::regrole::text = 'seshat_groups' AS is_unlocked
+      FROM pg_auth_members JOIN pg_authid r ON r.oid = member
+      WHERE roleid::regrole::text IN ('seshat_users', 'seshat_readers', 'seshat_groups', 'seshat_operator')
+    UNION SELECT creators.id, is_unlocked FROM old_roles JOIN creators ON creator = old_roles.id) )sql";
+
+// Why the role `r` may not enter the database `d`, or NULL. It needs kWithOldRolesSql.
+inline constexpr std::string_view kOldRoleRefusalSql = R"sql(CASE
+  WHEN rolsuper OR rolname = 'seshat_local' AND datdba = 10 THEN NULL
+  WHEN pg_has_role(r.oid, to_regrole('seshat_stand_ins'), 'MEMBER') THEN 'this role is for Seshat itself'
+  -- An operator is a member of all users. Any query in a user's database can run that user's code.
+  WHEN pg_has_role(r.oid, to_regrole('seshat_operator'), 'MEMBER') AND (datname <> 'postgres' OR EXISTS (
+      SELECT FROM pg_authid p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper OR p.rolreplication
+        OR p.rolname ~ '^pg_.*_server_' OR p.rolcreaterole AND current_setting('server_version_num')::int < 160000)))
+    THEN 'permission denied: an operator may enter only the database postgres, and only if it could not become a superuser. '
+      || format('The administrator can run REVOKE seshat_operator FROM %I, and grant what it needs', rolname)
+  WHEN r.oid IN (SELECT id FROM old_roles GROUP BY id HAVING NOT bool_or(is_unlocked))
+      OR current_setting('server_version_num')::int >= 160000 AND to_regrole('seshat_users') IS NOT NULL
+        AND rolname <> 'seshat_local' AND r.oid NOT IN (SELECT id FROM old_roles)
+        AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10)
+    THEN format('the maker of the role %I is locked or gone', rolname)
+  WHEN datname <> 'postgres' AND EXISTS (SELECT FROM old_roles WHERE id IN (r.oid, datdba))
+      AND NOT pg_has_role(r.oid, datdba, 'USAGE') AND NOT EXISTS (SELECT FROM aclexplode(datacl)
+        WHERE privilege_type = 'CONNECT' AND pg_has_role(r.oid, nullif(grantee, 0), 'USAGE'))
+    THEN format('permission denied for this database: its owner must GRANT CONNECT to %I by name', rolname)
+  END)sql";
+
+// Runs before a cluster gets its first administrator, and needs kWithOldRolesSql. From then on, a
+// role without a creator counts as the administrator's, so users must neither have nor make one.
+inline constexpr std::string_view kRestrictCreatorsSql = R"sql(
+  UPDATE pg_authid SET rolcreaterole = false, rolcanlogin = rolcanlogin AND oid IN (SELECT id FROM old_roles)
+  WHERE oid >= 16384 AND NOT rolbypassrls AND current_setting('server_version_num')::int >= 160000
+    AND to_regrole('seshat_users') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10))sql";
+
+}  // namespace seshat::sql_server
+
+#endif  // SESHAT_SQL_SERVER_OLD_ROLES_HPP

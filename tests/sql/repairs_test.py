@@ -1,0 +1,185 @@
+"""No statement of the administrator ends SQL for good."""
+
+import contextlib
+import itertools
+import os
+import random
+import signal
+import threading
+
+import psycopg2
+import pytest
+from backups import done, seshat
+
+from .basics_test import same
+from .cluster import ADMIN, WITH_ADMIN, Cluster, require
+
+APP = {**ADMIN, "dbname": "app"}
+END = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+# These keep a node from logging in, and take its open connections away.
+LOCKOUTS = {
+    "no superuser": ["UPDATE pg_authid SET rolsuper = false WHERE oid = 10"],  # version 16 refuses ALTER ROLE for it
+    "locked": ["ALTER ROLE seshat_admin NOLOGIN", END],
+    "renamed": ["ALTER ROLE seshat_admin RENAME TO former_{n}", END],
+    "replaced": ["ALTER ROLE seshat_admin RENAME TO former_{n}; CREATE ROLE seshat_admin LOGIN", END],
+    "database dropped": [END, "DROP DATABASE postgres WITH (FORCE)"],
+    "database renamed": [END, "ALTER DATABASE postgres RENAME TO former_{n}"],
+    "database closed": ["ALTER DATABASE postgres ALLOW_CONNECTIONS false", END],
+}
+ROLES = [
+    ["DROP OWNED BY seshat_keys", "DROP ROLE seshat_keys"],
+    ["ALTER ROLE seshat_keys RENAME TO former_{n}"],
+    ["ALTER ROLE seshat_owner RENAME TO former_{n}"],
+    ["REASSIGN OWNED BY seshat_owner TO postgres", "DROP OWNED BY seshat_owner"],
+    ["ALTER ROLE seshat_admin CONNECTION LIMIT 0 NOREPLICATION VALID UNTIL '2000-01-01'", END],
+    ["ALTER ROLE seshat_admin SET session_preload_libraries = missing", "ALTER ROLE seshat_admin SET statement_timeout = 1", END],
+    ["ALTER ROLE seshat_admin SET session_authorization = seshat_keys", END],
+    ["ALTER ROLE ALL SET synchronous_commit = off"],
+    ["ALTER ROLE postgres NOLOGIN"],
+    ["ALTER ROLE postgres PASSWORD NULL"],
+    ["ALTER ROLE postgres NOSUPERUSER"],
+    ["ALTER DATABASE postgres SET temp_file_limit = 0", "ALTER DATABASE postgres SET exit_on_error = on", END],
+    ["DROP DATABASE keys"],
+    ["SELECT pg_terminate_backend(active_pid, 5000), pg_drop_replication_slot(slot_name) FROM pg_replication_slots"],
+]
+SCHEMA = [
+    ["ALTER SCHEMA seshat RENAME TO former_{n}"],
+    ["ALTER SCHEMA seshat OWNER TO postgres", "COMMENT ON SCHEMA seshat IS '99'"],
+    ["ALTER FUNCTION seshat.at_commit RENAME TO former_{n}"],
+    ["ALTER VIEW seshat.outbox RENAME TO former_{n}"],
+    ["ALTER TABLE information_schema.seshat_outbox SET SCHEMA public"],
+    ["ALTER SEQUENCE seshat.outbox_ids RENAME TO former_{n}"],
+    ["ALTER TABLE information_schema.seshat_outbox RENAME xid TO former_{n}"],
+    ["REVOKE ALL ON seshat.outbox, information_schema.seshat_commits FROM seshat_owner"],
+    ["REVOKE ALL ON ALL FUNCTIONS IN SCHEMA seshat FROM seshat_owner"],
+    ["DROP EXTENSION plpgsql CASCADE"],
+]
+NUMBERS = itertools.count()
+
+
+def damage(node, statements):
+    """Returns whether all have succeeded."""
+    return node.try_sql(*[each.format(n=next(NUMBERS)) for each in statements], "SELECT", **APP) is not None
+
+
+def await_service(cluster):
+    """Until the administrator can commit with a key."""
+
+    def serves(node):
+        value = str(next(NUMBERS))
+        return node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{value}')", "SELECT seshat.get('k')", **APP) == [(value,)]
+
+    require(lambda: any(serves(node) for node in cluster.nodes if node.runs()), "SQL serves", 90)
+
+
+@pytest.mark.waits
+def test_lockouts(start_cluster):
+    """a node that is locked out repairs its role and database, says so, and keeps the tables"""
+    cluster = start_cluster(1, WITH_ADMIN)
+    node = cluster.primary()
+    node.sql("CREATE TABLE kept AS SELECT 1", **APP)
+    node.sql("CREATE TABLE kept AS SELECT 2", **ADMIN)
+    for name in "no superuser", "replaced", "database renamed":
+        repairs = node.count("single-user mode")
+        require(lambda name=name: damage(node, LOCKOUTS[name]), f"the statements of '{name}' succeed")
+        require(lambda repairs=repairs: node.count("single-user mode") > repairs, f"the node repairs '{name}'")
+        await_service(cluster)
+    [(renamed,)] = node.sql("SELECT datname FROM pg_database WHERE datname ~ '^former'", **APP)
+    same([node.sql("TABLE kept", **{**ADMIN, "dbname": name}) for name in ("app", renamed)], [[(1,)], [(2,)]])
+    done(node.seshat("backup", cluster.directory / "backup"))
+
+
+@pytest.mark.waits
+def test_a_damaged_schema(start_cluster):
+    """the schema returns with its rows and rights, and dumps still leave it out"""
+    cluster = start_cluster(1, WITH_ADMIN)
+    node = cluster.primary()
+    node.sql("SELECT seshat.at_commit('SET', 'text', 'a'), seshat.at_commit('INCR', 'text')", "CREATE VIEW mine AS SELECT seshat.get('text')", **APP)
+    restart = lambda: (node.stop(signal.SIGTERM), node.start(), await_service(cluster))  # noqa: E731
+    restart()
+    same(node.count("repaired"), 0)
+    for statements in [*SCHEMA[-2:0:-1], ["DROP TRIGGER take_turn ON public.seshat_outbox"], SCHEMA[0], ROLES[0]]:
+        node.try_sql(*[each.format(n=next(NUMBERS)) for each in statements], **APP)
+    node.try_sql("SELECT seshat.get('text')", **APP)
+    await_service(cluster)
+    node.sql("CREATE USER web PASSWORD 'for-tests' IN ROLE seshat_keys", **APP)
+    same(node.sql("SELECT command, seshat.get('text') FROM seshat.outbox WHERE error IS NOT NULL", **{**APP, "user": "web"}), [(["INCR", "text"], "a")])
+    same(node.sql("TABLE mine", **APP), [("a",)])
+    assert node.count("repaired the schema") and node.count("CREATE ROLE seshat_keys")
+    same([line for line in done(node.run_tool("pg_dump", "app")).splitlines() if "seshat" in line and "seshat.get(" not in line], [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", LOCKOUTS)
+def test_the_primary_dies_before_its_repair(start_cluster, name):
+    """a replica that can't be entered is promoted with all commits"""
+    cluster = start_cluster(3, WITH_ADMIN)
+    primary = cluster.await_healthy()
+    primary.sql("CREATE TABLE kept AS SELECT generate_series(1, 100000)", **APP)
+    require(lambda: damage(primary, LOCKOUTS[name]), "the statements succeed")
+    primary.stop()
+    for node in filter(type(primary).runs, cluster.nodes):
+        node.stop()
+        node.start()
+    await_service(cluster)
+    primary.start()
+    same(cluster.await_equal("SELECT count(*) FROM kept", **APP), [(100000,)])
+
+
+@pytest.mark.long
+def test_a_restore_to_a_moment_without_the_database(start_cluster):
+    cluster = start_cluster(1, WITH_ADMIN, starts=False)
+    node, archive, backup = cluster.nodes[0], cluster.directory / "archive", cluster.directory / "backup"
+    node.settings["sql.archive_dir"] = str(archive)
+    cluster.write_configs()
+    node.start()
+    done(cluster.primary().seshat("backup", backup))
+    script = [END, "DROP DATABASE postgres WITH (FORCE)", "CREATE TABLE kept AS SELECT 1", "SELECT now()::text"]
+    [(moment,)] = require(lambda: node.try_sql(*script, **APP), "the database is dropped")
+    require(lambda: node.count("single-user mode"), "the node repairs it")
+    await_service(cluster)
+    with Cluster(1, WITH_ADMIN, starts=False) as restored:
+        restore = ["restore", backup, "--data-dir", restored.nodes[0].data, "--archive", archive, "--until", moment]
+        require(lambda: seshat(*restore).returncode == 0, "the archive has that moment")
+        restored.nodes[0].start()
+        same(restored.primary().sql("TABLE kept", **APP), [(1,)])
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_random_statements_and_failovers(start_cluster):
+    """SQL returns by itself each time, with all acknowledged commits. SEED and ROUNDS choose the run"""
+    seed = int(os.environ.get("SEED", random.randrange(10**6)))
+    dice, cluster, acknowledged, stops = random.Random(seed), start_cluster(3, WITH_ADMIN), [], threading.Event()
+    cluster.await_healthy().sql("CREATE USER web PASSWORD 'for-tests'", "CREATE TABLE kept (id int)", "GRANT ALL ON kept TO web", **APP)
+
+    def write():
+        ids, nodes = itertools.count(), itertools.cycle(cluster.nodes)
+        while not stops.wait(0.05):
+            with contextlib.suppress(psycopg2.Error), contextlib.closing(next(nodes).connect(**{**APP, "user": "web"})) as client:
+                client.cursor().execute("SET synchronous_commit = on")
+                while not stops.wait(0.01):
+                    client.cursor().execute(f"INSERT INTO kept VALUES ({(id_ := next(ids))})")
+                    acknowledged.append(id_)
+
+    threading.Thread(target=write, daemon=True).start()
+    for _ in range(int(os.environ.get("ROUNDS", 40))):
+        await_service(cluster)
+        primary = cluster.await_healthy()
+        statements = [each for _ in range(dice.randint(1, 2)) for each in dice.choice(dice.choice([list(LOCKOUTS.values()), ROLES, SCHEMA]))]
+        fault = dice.choice(["none", "kill", "handover", "restart all"])
+        print(f"  seed {seed}: {fault} after {[each[:70] for each in statements]}: {damage(primary, statements)}", flush=True)
+        victims = {"none": [], "restart all": cluster.nodes}.get(fault, [primary])
+        for node in victims:
+            node.stop(signal.SIGTERM if fault == "handover" else signal.SIGKILL)
+        if victims == [primary]:
+            await_service(cluster)
+        for node in victims:
+            node.start()
+    await_service(cluster)
+    stops.set()
+    count = len(acknowledged)
+    same(set(acknowledged[:count]) - {id_ for (id_,) in cluster.await_equal("SELECT id FROM kept ORDER BY 1", **APP)}, set())
+    done(cluster.primary().seshat("backup", cluster.directory / "backup"))
+    done(seshat("backup", "verify", cluster.directory / "backup"))
+    print(f"  {count} commits were acknowledged, and {sum(node.count('single-user mode') for node in cluster.nodes)} repairs needed a restart")
