@@ -289,10 +289,20 @@ def test_low_disk_and_a_dead_node(start_cluster):
     require(lambda: not is_read_only(), "writes are accepted again")
 
 
+def start_computing(node, count):
+    """Starts sessions that compute for ever. Returns their pids."""
+    endless = "DO 'BEGIN LOOP END LOOP; END'"
+    for _ in range(count):
+        threading.Thread(target=node.try_sql, args=[endless], daemon=True).start()
+    pids = lambda: [pid for (pid,) in node.superuser(f"SELECT pid FROM pg_stat_activity WHERE query = $${endless}$$")]  # noqa: E731
+    require(lambda: len(pids()) == count, "the sessions run")
+    return pids()
+
+
 @pytest.mark.long
 @pytest.mark.alone
-@pytest.mark.parametrize("is_idle", [True, False])
-def test_stalled_primary_during_a_clone(start_cluster, is_idle):
+@pytest.mark.parametrize("load", ["none", "a commit", "more sessions than cores"])
+def test_stalled_primary_during_a_clone(start_cluster, load):
     """the primary's disk stalls while one node clones it: the third node takes over"""
     cluster = start_cluster(3, disk_mb=1500)
     primary, (third, empty) = cluster.await_healthy(), cluster.replicas()
@@ -303,14 +313,19 @@ def test_stalled_primary_during_a_clone(start_cluster, is_idle):
         with paused(primary.superuser("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")[0]):
             empty.start()
             require(lambda: primary.superuser("SELECT FROM pg_stat_progress_basebackup"), "the clone waits for a checkpoint")
-            if not is_idle:
+            if load == "a commit":
                 primary.sql("INSERT INTO t VALUES (2)")
+            if load == "more sessions than cores":  # sessions that wait for the disk look like these
+                stall.enter_context(paused(start_computing(primary, os.cpu_count() + 1)))
+                for _ in range(2):  # just after a health check, Raft has nothing to write, and can't notice the stall
+                    before = third.own("wal")
+                    require(lambda before=before: third.own("wal") != before, "a health check commits")
             stall.enter_context(primary.stalled_disk())
         began = time.monotonic()
         cluster.primary([third]).sql("INSERT INTO t VALUES (3)")
         print(f"  no commit for {(took := time.monotonic() - began):.1f} s")
         assert took < 25
-    same(cluster.await_equal("SELECT sum(a) FROM t"), [(4 if is_idle else 6,)])
+    same(cluster.await_equal("SELECT sum(a) FROM t"), [(6 if load == "a commit" else 4,)])
 
 
 @pytest.mark.long

@@ -468,6 +468,10 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
                        status.group_view.wal_metadata.end_lsn)
                  : postgres::HealthProbe::FailureStatus{now_ms - last_supervisor_step_at_ms_,
                                                         "it or its disk does not answer"};
+  // A stalled disk may be the cause. It can look like overload, and a restart of PostgreSQL would
+  // not cure it. So let Raft test the disk.
+  if (failure_status.duration_ms >= postgres::HealthProbe::kHangTimeoutMs)
+    environment_.group.probe_disk();
   if (failure_status.duration_ms < failure_status.timeout_ms) return;
   own_report.problem = "PostgreSQL does not serve: " + failure_status.reason;
   own_report.admits_clients = own_report.can_lead = own_report.is_caught_up = false;
@@ -477,9 +481,6 @@ inline void Service::fail_over_if_postgres_hangs(const ServiceStatus& status,
       (!is_primary || reports.majority_has_database_copy(status.group_view, 0, now_ms));
   if (has_successor && status.group_view.leader == status.group_view.self)
     environment_.group.transfer_leadership(successor);
-  // If no other node can take over, let Raft test the disk. A stalled disk may be the cause, and a
-  // restart of PostgreSQL would not cure that.
-  if (!has_successor) environment_.group.probe_disk();
   if (is_primary && (has_successor || failure_status.duration_ms > kMaxHangBeforeRestartMs))
     should_restart_primary_ = true;
 }
