@@ -87,7 +87,8 @@ def test_a_copy_leaves_the_outside_alone(start_cluster, how):
     else:
         subprocess.run(["cp", "-a", node.data, copy.data], check=True)
         (copy.data / "sql/postgresql.log").unlink()
-        done(seshat(how, "--config", copy.config, "--yes"))
+        for command in ["relocate", "recover"] if how == "recover" else [how]:
+            done(seshat(command, "--config", copy.config, "--yes"))
     copy.start()
     state = "SELECT (SELECT subenabled FROM pg_subscription), ARRAY(SELECT active FROM cron.job ORDER BY jobid), current_setting('max_logical_replication_workers')"
     same((staging.primary().sql(state, **ADMIN), "apply worker" in copy.postgres_log()), ([(False, [False, False], "2")], False))

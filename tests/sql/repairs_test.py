@@ -19,6 +19,7 @@ END = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type
 # These keep a node from logging in, and take its open connections away.
 LOCKOUTS = {
     "no superuser": ["UPDATE pg_authid SET rolsuper = false WHERE oid = 10"],  # version 16 refuses ALTER ROLE for it
+    "no connections": ["UPDATE pg_authid SET rolsuper = false, rolconnlimit = 0 WHERE oid = 10", END],
     "locked": ["ALTER ROLE seshat_admin NOLOGIN", END],
     "renamed": ["ALTER ROLE seshat_admin RENAME TO former_{n}", END],
     "replaced": ["ALTER ROLE seshat_admin RENAME TO former_{n}; CREATE ROLE seshat_admin LOGIN", END],

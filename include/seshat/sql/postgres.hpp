@@ -65,6 +65,7 @@ class Postgres {
     Lsn replayed_lsn = 0;
     bool is_waiting_for_wal = false;    // the server is waiting for more WAL
     bool has_replayed_all_wal = false;  // every complete WAL record in the log has been replayed
+    std::string problem = {};           // a fault that does not stop the replay
   };
   // The timeline and the WAL positions of a primary.
   struct PrimaryWalState {

@@ -713,6 +713,7 @@ inline void PostgresSupervisor::check_wal_replay_progress() {
       has_replica_caught_up_ ||
       (primary_report != nullptr && replayed_lsn_ + kWalSegmentBytes >= primary_report->wal_lsn);
   if (has_replay_advanced || replay_progress->has_replayed_all_wal) clear_failures();
+  if (!replay_progress->problem.empty()) last_error_ = replay_progress->problem;
   if (has_replay_advanced || replay_progress->has_replayed_all_wal ||
       !replay_progress->is_waiting_for_wal || has_wal_to_write_)
     last_replay_progress_at_ms_ = now_ms_;

@@ -144,8 +144,9 @@ class PgMessageReader {
 
 // Returns whether an error of the node's own login or query shows that a superuser has changed the
 // node's role or the database `postgres`.
-[[nodiscard]] inline bool is_lockout(std::string_view sqlstate) {
-  return sqlstate == "28000" || sqlstate == "3D000" || sqlstate == "42501" || sqlstate == "55000";
+[[nodiscard]] inline bool is_lockout(std::string_view sqlstate, std::string_view message) {
+  return sqlstate == "22023" || sqlstate == "28000" || sqlstate == "3D000" || sqlstate == "42501" ||
+         sqlstate == "55000" || message.starts_with("too many connections for");
 }
 
 // Seshat's own blocking connection to a PostgreSQL server, as the superuser.

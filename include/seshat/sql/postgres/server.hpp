@@ -227,7 +227,7 @@ class Server final : public sql::Postgres {
     auto connection = Connection::open(
         home_, {UnixSocketPort::kLocalServer, "postgres", is_for_replication, kReplyTimeout},
         &sqlstate);
-    is_locked_out_ = is_lockout(sqlstate);
+    is_locked_out_ = !connection && is_lockout(sqlstate, connection.error().text);
     return connection;
   }
   [[nodiscard]] Result<Connection::Row> query_row(std::string_view query,
@@ -287,6 +287,7 @@ class Server final : public sql::Postgres {
   std::optional<std::uint64_t> wal_waits_after_last_write_;  // their count just after write_wal()
   Lsn replayed_lsn_ = 0;  // as last seen in this run of the server
   std::atomic<bool> has_left_recovery_{false};
+  std::atomic<bool> is_replay_paused_{false};
   bool is_locked_out_ = false;  // the last login has failed, and needs a repair
   bool needs_repair_ = false;
   bool is_repairing_ = false;  // postgres_process_ runs in single-user mode
@@ -402,7 +403,7 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   wal_wait_message_repeats_ = 0;
   wal_waits_after_last_write_.reset();
   replayed_lsn_ = 0;
-  has_left_recovery_ = false;
+  has_left_recovery_ = is_replay_paused_ = false;
   untried_repair_databases_.clear();
   if (std::exchange(needs_repair_, false) && target_state_ == LifecycleState::kPrimary) {
     logger_.warn(
@@ -455,6 +456,8 @@ inline void Server::handle_log_line(std::string_view line) {
   if (parsed.backend_type == "postmaster" &&
       parsed.text == "LOG:  database system is ready to accept connections")
     has_left_recovery_ = true;
+  if (parsed.backend_type == "startup" && parsed.text == "LOG:  recovery has paused")
+    is_replay_paused_ = true;
   // A replica repeats this line 50 times a second.
   if (parsed.backend_type == "startup" && parsed.text.starts_with("LOG:  waiting for WAL")) {
     ++wal_wait_count_;
@@ -531,17 +534,24 @@ inline void Server::stop_immediately() {
 // complete replay, because a promoted server does not look for more WAL in its files.
 inline Result<Server::ReplayProgress> Server::replay_progress(
     const sql::WalMetadata& wal_metadata) {
+  const std::uint64_t began_at_ms = clock_.now_ms();
   const auto row = query_row(
       "SELECT pg_last_wal_replay_lsn(), EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE "
       "backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'), "
-      "pg_is_wal_replay_paused(), "         // this fails if a superuser has promoted the replica
-      "current_setting('data_directory')",  // and this if the node is no superuser any more
-      3);
-  if (!row && (control_connection_ || !is_locked_out_)) return row.error();
-  if (row && (*row)[2] == "t")
+      "current_setting('data_directory')",  // this fails if the node is no superuser any more
+      2);
+  if (!home_.contains("data/standby.signal")) return Error{"something has promoted the replica"};
+  if (is_replay_paused_)
     return Error{"the replica restarts, because the primary has higher limits"};
+  // The replay of a superuser's statement can end the node's session, or lock the node out. A
+  // restart would not help: the repair comes later in the WAL.
+  const bool has_timed_out =
+      std::chrono::milliseconds(clock_.now_ms() - began_at_ms) >= kReplyTimeout;
+  if (!row && (has_timed_out || (!control_connection_ && !is_locked_out_))) return row.error();
+  if (!row) control_connection_.reset();
   ReplayProgress progress = row ? ReplayProgress{parse_lsn((*row)[0]), (*row)[1] == "t"}
                                 : replay_progress_without_login();
+  if (!row && is_locked_out_) progress.problem = "the node can't log in: " + row.error().text;
   replayed_lsn_ = progress.replayed_lsn;
   progress.has_replayed_all_wal =
       progress.replayed_lsn >= wal_metadata.end_lsn ||

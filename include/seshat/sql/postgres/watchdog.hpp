@@ -96,11 +96,12 @@ class SessionWatchdog {
   }
 
  private:
-  // SQL that begins a transaction and locks the system catalogs in advance. The watchdog's queries
-  // then need no new locks, so they work even when the lock table is full. The transaction has no
-  // snapshot between queries, so it does not hold up VACUUM.
+  // SQL that begins a transaction, locks the shared catalogs in advance, and loads the others, whose
+  // locks take no room in the lock table. So the watchdog's queries work even when that table is
+  // full. The transaction has no snapshot between queries, so it does not hold up VACUUM.
   static constexpr std::string_view kLockCatalogsSql = R"sql(SET track_activities = off; BEGIN;
     SELECT pg_get_object_address('database', '{postgres}', '{}');
+    SELECT FROM pg_authid, pg_auth_members, pg_database LIMIT 0;
     SELECT count(pg_get_object_address(CASE relkind WHEN 'r' THEN 'table' ELSE 'index' END, ARRAY[relname::text], '{}'))
     FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'i'))sql";
   // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do.

@@ -65,8 +65,8 @@ class Upkeep {
         result = maintained;
       if (!result && !connection_->execute("SHOW data_directory")) connection_.reset();
     }
-    if (postgres::is_lockout(sqlstate)) needs_restart_ = true;
     const std::string error = result ? "" : result.error().text;
+    if (!sqlstate.empty() && postgres::is_lockout(sqlstate, error)) needs_restart_ = true;
     if (std::exchange(last_error_, error) != error && connection_ && !result)
       logger_.warn("can't repair a role or database that Seshat needs", {{"reason", error}});
   }
