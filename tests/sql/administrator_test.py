@@ -92,8 +92,9 @@ def check_redis_port(node):
                   "extension pageinspect Blog", "extension pageinspect Blog update", "extension pageinspect Blog drop"):  # fmt: skip
         follow(words)
     blog = {"user": "Blog", "dbname": "Blog", "password": PASSWORD}
-    node.sql("CREATE TABLE t AS SELECT seshat.get('calls')", **blog)
-    same(node.sql("TABLE t", **{**blog, "user": "report"}), [("2",)])
+    node.sql("CREATE SCHEMA more", "CREATE TABLE more.t AS SELECT seshat.get('calls')", "CREATE SEQUENCE ids", **blog)
+    same(node.sql("TABLE more.t", **{**blog, "user": "report"}), [("2",)])
+    done(node.run_tool("pg_dump", "Blog", user="report"))
     contains(refusal(node, "SELECT", **{**blog, "user": "app"}), "permission denied")
     for words in "keys Blog off", "member report staff off", "lock report", "unlock report", "remove staff --force":
         follow(words)

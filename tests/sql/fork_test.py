@@ -72,27 +72,39 @@ def test_a_copy_does_not_disturb_the_archive_of_its_original(start_cluster):
 def test_a_copy_leaves_the_outside_alone(start_cluster, how):
     """a copy opens with many subscriptions and a prepared transaction, and runs no subscription or job until the administrator says so"""
     settings = {**WITH_ADMIN, "sql.settings": "shared_preload_libraries = pg_cron; max_logical_replication_workers = 2; max_prepared_transactions = 1"}
-    original, staging = start_cluster(1, settings), start_cluster(1, settings, starts=False)
-    node, [copy], backup = original.primary(), staging.nodes, original.directory / "backup"
+    settings["sql.settings"] += "; cron.database_name = app"
+    original, staging = start_cluster(3 if how == "recover" else 1, settings), start_cluster(1, settings, starts=False)
+    app = {**ADMIN, "dbname": "app"}
+    node, [copy], backup = original.await_healthy(), staging.nodes, original.directory / "backup"
     node.sql("CREATE EXTENSION pg_cron", "SELECT cron.schedule('* * * * *', 'SELECT'), cron.schedule('* * * * *', 'SELECT')",
              "UPDATE cron.job SET active = jobid = 2", "SELECT pg_replication_origin_create('o' || n) FROM generate_series(1, 20) n",
              "SELECT pg_replication_origin_advance('o' || n, '0/1') FROM generate_series(1, 20) n",
              "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false)", "ALTER SUBSCRIPTION s ENABLE",
-             "BEGIN", "CREATE TABLE t ()", "PREPARE TRANSACTION 'open'", **ADMIN)  # fmt: skip
+             "BEGIN", "CREATE TABLE t ()", "PREPARE TRANSACTION 'open'", **app)  # fmt: skip
     require(lambda: "apply worker" in node.postgres_log(), "the subscription runs")
     done(node.seshat("backup", backup))
-    node.stop(signal.SIGTERM)
+    for each in original.nodes:
+        each.stop()
     if how == "restore":
         done(seshat("restore", backup, "--data-dir", copy.data))
+        copy.settings["sql.settings"] = ""  # as with the command that restore prints
+        staging.write_configs()
+        copy.start()
+        staging.primary()
+        copy.stop(signal.SIGTERM)
+        copy.settings.update(settings)
+        staging.write_configs()
     else:
-        subprocess.run(["cp", "-a", node.data, copy.data], check=True)
+        if how == "fork":
+            subprocess.run(["cp", "-a", node.data, copy.data], check=True)
+        else:
+            copy, staging = node, original
         (copy.data / "sql/postgresql.log").unlink()
-        for command in ["relocate", "recover"] if how == "recover" else [how]:
-            done(seshat(command, "--config", copy.config, "--yes"))
+        done(seshat(how, "--config", copy.config, "--yes"))
     copy.start()
     state = "SELECT (SELECT subenabled FROM pg_subscription), ARRAY(SELECT active FROM cron.job ORDER BY jobid), current_setting('max_logical_replication_workers')"
-    same((staging.primary().sql(state, **ADMIN), "apply worker" in copy.postgres_log()), ([(False, [False, False], "2")], False))
-    copy.sql(*re.findall(r'undo="(.*?)"', copy.log.read_text()), "COMMIT PREPARED 'open'", **ADMIN)
+    same((staging.primary().sql(state, **app), "apply worker" in copy.postgres_log()), ([(False, [False, False], "2")], False))
+    copy.sql(*re.findall(r'undo="(.*?)"', copy.log.read_text()), "COMMIT PREPARED 'open'", **app)
     require(lambda: "apply worker" in copy.postgres_log(), "the subscription runs again")
     restart(copy)
-    same(staging.primary().sql(state, **ADMIN), [(True, [False, True], "2")])
+    same(staging.primary().sql(state, **app), [(True, [False, True], "2")])

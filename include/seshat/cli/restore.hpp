@@ -257,8 +257,11 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
     return detail::report_backup_result(options, outcome, summary, out, err);
   out << "restored " << describe_backup_contents(summary) << " from " << summary.file
       << detail::hint_for_starting_node(options)
-      << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n"
-      << std::flush;
+      << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n";
+  if (summary.sql_size_bytes != 0)
+    err << "Add your sql.admin_password and sql.settings. The node disables subscriptions and jobs "
+           "of pg_cron, and logs how to enable them.\n";
+  out.flush();
   return kDone;
 }
 

@@ -30,10 +30,12 @@ inline constexpr std::string_view kUseSqlAdvice =
       {"user app", "ALTER ROLE seshat_local RENAME TO app;\n\\password app"},
       {"reader",
        "CREATE USER $1;\n\\password $1\nGRANT CONNECT ON DATABASE $2 TO $1;\n\\connect $2\n"
-       "GRANT SELECT ON ALL TABLES IN SCHEMA public TO $1;\n"
-       "SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT SELECT ON TABLES TO ', "
-       "datdba::regrole) || "
-       "$q$$1$q$ FROM pg_database WHERE datname = current_database() \\gexec"},
+       "SELECT format('GRANT %s %I TO %s', unnest('{USAGE ON SCHEMA, SELECT ON ALL TABLES IN "
+       "SCHEMA, SELECT ON ALL SEQUENCES IN SCHEMA}'::text[]), nspname, $q$$1$q$)\n"
+       "  FROM pg_namespace WHERE nspname !~ '^pg_|^(information_schema|seshat)$' \\gexec\n"
+       "SELECT format('ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT %s TO %s', datdba::regrole, "
+       "unnest('{USAGE ON SCHEMAS, SELECT ON TABLES, SELECT ON SEQUENCES}'::text[]), $q$$1$q$)\n"
+       "  FROM pg_database WHERE datname = current_database() \\gexec"},
       {"operator", "CREATE USER $1 IN ROLE pg_monitor, pg_signal_backend;\n\\password $1"},
       {"keys", "GRANT seshat_keys TO $1;"},
       {"keys off", "REVOKE seshat_keys FROM $1;"},
@@ -44,7 +46,9 @@ inline constexpr std::string_view kUseSqlAdvice =
        "ALTER ROLE $1 NOLOGIN;\nSELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE "
        "usesysid = $q$$1$q$::regrole;"},
       {"unlock", "ALTER ROLE $1 LOGIN;"},
-      {"remove", "DROP OWNED BY $1;\nDROP ROLE $1;"},
+      {"remove",
+       "DROP ROLE $1;\n-- If objects depend on it, these delete them, with their data:\n"
+       "-- DROP DATABASE for its databases, and DROP OWNED BY in each other database"},
       {"extension", "\\connect $2\nCREATE EXTENSION $1 CASCADE;"},
       {"extension update", "\\connect $2\nALTER EXTENSION $1 UPDATE;"},
       {"extension drop", "\\connect $2\nDROP EXTENSION $1;"}};

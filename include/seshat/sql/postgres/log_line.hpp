@@ -58,6 +58,12 @@ struct LogLine {
            (std::ranges::count(kServerProcesses, backend_type) != 0 &&
             (text.starts_with("FATAL:") || text.starts_with("ERROR:")));
   }
+  // A replica logs one of these each time that it has replayed all WAL.
+  [[nodiscard]] bool reports_end_of_wal() const {
+    return backend_type == "startup" && (text.starts_with("LOG:  invalid record length at") ||
+                                         text.starts_with("LOG:  invalid magic number 0000") ||
+                                         text.starts_with("LOG:  unexpected pageaddr"));
+  }
   [[nodiscard]] bool reports_backend_crash() const {
     return backend_type == "postmaster" &&
            text == "LOG:  terminating any other active server processes";

@@ -407,8 +407,9 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   untried_repair_databases_.clear();
   if (std::exchange(needs_repair_, false) && target_state_ == LifecycleState::kPrimary) {
     logger_.warn(
-        "restarts PostgreSQL in single-user mode, to repair the role seshat_admin and the database "
-        "postgres");
+        "restarts PostgreSQL in single-user mode, and repairs the role seshat_admin and the "
+        "database "
+        "postgres if they are damaged");
     untried_repair_databases_.assign(kDatabasesForRepair.rbegin(), kDatabasesForRepair.rend());
   }
   spawn();
@@ -465,7 +466,7 @@ inline void Server::handle_log_line(std::string_view line) {
         std::exchange(last_wal_wait_message_, line) == line ? wal_wait_message_repeats_ + 1 : 0;
     return;
   }
-  server_log_.write(parsed);
+  if (!parsed.reports_end_of_wal()) server_log_.write(parsed);
   if (parsed.reports_server_failure())
     logger_.warn("PostgreSQL", {{"text", parsed.text}, {"pid", parsed.pid}});
 }

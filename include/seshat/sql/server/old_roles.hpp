@@ -35,7 +35,7 @@ inline constexpr std::string_view kOldRoleRefusalSql = R"sql(CASE
       SELECT FROM pg_authid p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper OR p.rolreplication
         OR p.rolname ~ '^pg_.*_server_' OR p.rolcreaterole AND current_setting('server_version_num')::int < 160000)))
     THEN 'permission denied: an operator may enter only the database postgres, and only if it could not become a superuser. '
-      || format('The administrator can run REVOKE seshat_operator FROM %I, and grant what it needs', rolname)
+      || 'Use the administrator, or a new role with the rights that you need'
   WHEN r.oid IN (SELECT id FROM old_roles GROUP BY id HAVING NOT bool_or(is_unlocked))
       OR current_setting('server_version_num')::int >= 160000 AND to_regrole('seshat_users') IS NOT NULL
         AND rolname <> 'seshat_local' AND r.oid NOT IN (SELECT id FROM old_roles)

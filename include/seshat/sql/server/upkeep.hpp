@@ -106,23 +106,28 @@ class Upkeep {
     return needs_restart_ ? Error{"it restarts once, to allow subscriptions and jobs again"}
                           : result;
   }
+  // This start may lack the settings of pg_cron, so it also looks where superusers have extensions.
   [[nodiscard]] Result<void> disable_cron_jobs() {
-    const auto rows = connection_->query(
-        "SELECT oid FROM pg_database WHERE datname = current_setting('cron.database_name', true)");
-    if (!rows || rows->empty()) return rows ? Result<void>() : rows.error();
-    const auto database = postgres::open_database_by_oid(
-        home_, *connection_, postgres::parse_uint_or_zero(rows->front().at(0)),
-        {.timeout = std::chrono::seconds(15)});
-    if (!database || !*database) return database ? Result<void>() : database.error();
-    const auto extensions = (*database)->query(
-        "SET synchronous_commit = local; SELECT FROM pg_extension WHERE extname = 'pg_cron'");
-    if (!extensions || extensions->empty()) return extensions ? Result<void>() : extensions.error();
-    return disable(
-        **database,
-        "WITH jobs AS (UPDATE cron.job SET active = false WHERE active RETURNING jobid) SELECT "
-        "format('UPDATE cron.job SET active = true WHERE jobid IN (%s)', string_agg(jobid::text, "
-        "', ')), current_database() "
-        "FROM jobs HAVING count(*) > 0");
+    const auto rows = connection_->query(R"sql(SELECT oid FROM pg_database
+      WHERE datname IN (current_setting('cron.database_name', true), 'postgres') OR oid IN (SELECT dbid FROM pg_shdepend
+        JOIN pg_authid r ON r.oid = refobjid WHERE classid = 'pg_extension'::regclass AND rolsuper))sql");
+    if (!rows) return rows.error();
+    for (const postgres::Connection::Row& row : *rows) {
+      const auto database = postgres::open_database_by_oid(home_, *connection_,
+                                                           postgres::parse_uint_or_zero(row.at(0)),
+                                                           {.timeout = std::chrono::seconds(15)});
+      if (!database || !*database) continue;  // then pg_cron can't open it either
+      const auto extensions = (*database)->query(
+          "SET synchronous_commit = local; SELECT FROM pg_extension WHERE extname = 'pg_cron'");
+      if (!extensions) return extensions.error();
+      if (extensions->empty()) continue;
+      Result<void> disabled = disable(**database, R"sql(
+        WITH jobs AS (UPDATE cron.job SET active = false WHERE active RETURNING jobid)
+        SELECT format('UPDATE cron.job SET active = true WHERE jobid IN (%s)', string_agg(jobid::text, ', ')),
+          current_database() FROM jobs HAVING count(*) > 0)sql");
+      if (!disabled) return disabled;
+    }
+    return {};
   }
   // Runs `statement`, whose rows say how to undo it, and in which database.
   [[nodiscard]] Result<void> disable(postgres::Connection& connection, const char* statement) {
