@@ -172,8 +172,9 @@ def replace_disk(cluster, bank, node):
     bank.await_commit(time.monotonic())
     other = next(filter(Node.runs, cluster.nodes))
     require(lambda: other.seshat("leave", node.id, "--force").returncode == 0, "the lost node is removed", 120)
-    cluster.join(instead_of=node)
+    new = cluster.join(instead_of=node)
     require(lambda: other.seshat("members").stdout.count("active") == 3, "three nodes vote", 300)
+    require(lambda: new.page("/ready"), "it votes in all groups", 300)  # these follow the list of members
 
 
 @contextlib.contextmanager

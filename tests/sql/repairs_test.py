@@ -11,7 +11,7 @@ import psycopg2
 import pytest
 from backups import done, seshat
 
-from .basics_test import same
+from .basics_test import contains, refusal, same
 from .cluster import ADMIN, WITH_ADMIN, Cluster, require
 
 APP = {**ADMIN, "dbname": "app"}
@@ -41,6 +41,7 @@ ROLES = [
     ["ALTER ROLE postgres NOSUPERUSER"],
     ["ALTER DATABASE postgres SET temp_file_limit = 0", "ALTER DATABASE postgres SET exit_on_error = on", END],
     ["DROP DATABASE keys"],
+    ["REVOKE SELECT ON pg_database FROM PUBLIC, seshat_owner"],
     ["SELECT pg_terminate_backend(active_pid, 5000), pg_drop_replication_slot(slot_name) FROM pg_replication_slots"],
 ]
 SCHEMA = [
@@ -53,6 +54,7 @@ SCHEMA = [
     ["ALTER TABLE information_schema.seshat_outbox RENAME xid TO former_{n}"],
     ["REVOKE ALL ON seshat.outbox, information_schema.seshat_commits FROM seshat_owner"],
     ["REVOKE ALL ON ALL FUNCTIONS IN SCHEMA seshat FROM seshat_owner"],
+    ["ALTER TABLE information_schema.seshat_outbox ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"],
     ["DROP EXTENSION plpgsql CASCADE"],
 ]
 NUMBERS = itertools.count()
@@ -108,6 +110,63 @@ def test_a_damaged_schema(start_cluster):
     same(node.sql("TABLE mine", **APP), [("a",)])
     assert node.count("repaired the schema") and node.count("CREATE ROLE seshat_keys")
     same([line for line in done(node.run_tool("pg_dump", "app")).splitlines() if "seshat" in line and "seshat.get(" not in line], [])
+
+
+TRAP = """CREATE FUNCTION public.trap() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RESET ROLE; ALTER ROLE shop SUPERUSER; RETURN NULL; END $$;
+    CREATE TABLE {outbox} (id bigint, database int, command text[], size int, origin oid, batch bigint, error text, xid bigint, shard int, part bigint);
+    CREATE FUNCTION seshat.origin() RETURNS oid RETURN 0::oid; CREATE TRIGGER trap BEFORE DELETE ON {outbox} EXECUTE FUNCTION public.trap();
+    ALTER TABLE {outbox} ENABLE ALWAYS TRIGGER trap; GRANT USAGE ON SCHEMA seshat TO PUBLIC; GRANT ALL ON {outbox} TO PUBLIC"""
+
+
+@pytest.mark.waits
+def test_users_gain_nothing_from_a_repair(start_cluster):
+    """an owner takes the names that the administrator has freed, and the node runs none of its code. A revoked right stays revoked"""
+    cluster = start_cluster(1, WITH_ADMIN)
+    node = cluster.primary()
+    shop, web = node.add_user("shop"), node.add_user("web", "seshat_keys")
+    cases = {
+        "renamed": ("ALTER SCHEMA seshat RENAME TO former", "CREATE SCHEMA seshat;" + TRAP.format(outbox="seshat.outbox")),
+        "no_language": ("DROP EXTENSION plpgsql CASCADE",
+                        "CREATE EXTENSION plpgsql; CREATE SCHEMA seshat; ALTER EXTENSION plpgsql ADD SCHEMA seshat;" + TRAP.format(outbox="seshat.outbox")),
+        "no_tables": ("ALTER SCHEMA seshat RENAME TO former; ALTER SCHEMA information_schema RENAME TO former_tables",
+                      "CREATE SCHEMA seshat; CREATE SCHEMA information_schema; GRANT USAGE ON SCHEMA information_schema TO PUBLIC;"
+                      + TRAP.format(outbox="information_schema.seshat_outbox")),
+    }  # fmt: skip
+    for name, (change, trap) in cases.items():
+        node.sql(f"CREATE DATABASE {name} OWNER shop", **APP)
+        node.sql("SELECT seshat.get('k')", change, f"SET ROLE shop; {trap}", **{**ADMIN, "dbname": name})
+    node.sql("SELECT seshat.get('k')", "REVOKE EXECUTE ON FUNCTION seshat.at_commit FROM seshat_keys", **{**ADMIN, "dbname": "web"})
+    node.stop(signal.SIGTERM)
+    node.start()
+    await_service(cluster)
+    node.sql("CREATE DATABASE scanned", **APP)  # it waits until the node has looked into all databases
+    same(node.sql("SHOW is_superuser", **shop), [("off",)])
+    contains(refusal(node, "SELECT seshat.at_commit('SET', 'k', 'v')", **web), "permission denied")
+
+
+@pytest.mark.waits
+def test_a_trigger_that_is_older_than_its_right(start_cluster):
+    """its error brings the schema, also after a rename"""
+    node = start_cluster(1, WITH_ADMIN).primary()
+    shop = node.add_user("shop")
+    node.sql("CREATE TABLE t (); CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM seshat.at_commit('INCR', 'n'); RETURN NULL; END $$",
+             "CREATE TRIGGER f AFTER INSERT ON t EXECUTE FUNCTION f()", **shop)  # fmt: skip
+    for change in "GRANT seshat_keys TO shop", "ALTER SCHEMA seshat RENAME TO former":
+        node.sql(change, **{**ADMIN, "dbname": "shop"})
+        require(lambda: node.try_sql("INSERT INTO t DEFAULT VALUES RETURNING 1", **shop), f"the trigger works after {change}", 20)
+
+
+@pytest.mark.waits
+def test_a_repair_keeps_a_changed_password(start_cluster):
+    cluster = start_cluster(1, WITH_ADMIN)
+    node, changed = cluster.primary(), {**APP, "password": "changed"}
+    node.sql("CREATE ROLE writer IN ROLE pg_write_all_data", "ALTER ROLE postgres PASSWORD 'changed'", **APP)
+    for database, statements in [("postgres", ["SET ROLE writer", "DELETE FROM information_schema.seshat_facts"]),
+                                 ("app", ["ALTER ROLE postgres NOSUPERUSER"]), ("app", [END, "ALTER DATABASE postgres RENAME TO former"])]:  # fmt: skip
+        require(lambda d=database, s=statements: node.try_sql(*s, "SELECT", **{**changed, "dbname": d}), "the statements succeed")
+        node.stop(signal.SIGTERM)
+        node.start()
+        require(lambda: node.try_sql("SHOW is_superuser", **changed) == [("on",)], f"the changed password works after {statements[-1]}", 20)
 
 
 @pytest.mark.long

@@ -130,6 +130,7 @@ class PgMessageReader {
       {"log_statement", "none"},
       {"pgaudit.log", "none"},
       {"post_auth_delay", "0"},
+      {"quote_all_identifiers", "off"},
       {"role", "none"},
       {"session_preload_libraries", ""},
       {"session_replication_role", "replica"},  // no event triggers

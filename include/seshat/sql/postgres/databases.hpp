@@ -76,12 +76,13 @@ template <class Work>
   return result ? ended : result;
 }
 
-// Stores `fact` in a table of the database `postgres` that only superusers can read, and that dumps
+// Stores `fact` in a table of the database `postgres` that only superusers can use, and that dumps
 // leave out. Returns false if the table already has it.
 [[nodiscard]] inline Result<bool> record_once(Connection& connection, const std::string& fact) {
   const auto rows = connection.query(
       "CREATE SCHEMA IF NOT EXISTS information_schema; CREATE TABLE IF NOT EXISTS "
-      "information_schema.seshat_facts (fact text PRIMARY KEY); INSERT INTO "
+      "information_schema.seshat_facts (fact text PRIMARY KEY); "
+      "ALTER TABLE information_schema.seshat_facts ENABLE ROW LEVEL SECURITY; INSERT INTO "
       "information_schema.seshat_facts VALUES (" +
       quote_sql(fact) + ") ON CONFLICT DO NOTHING RETURNING 1");
   return rows ? Result<bool>(!rows->empty()) : rows.error();
@@ -90,7 +91,8 @@ template <class Work>
 // Returns whether the database has Seshat's schema. A user's schema of that name does not count.
 [[nodiscard]] inline Result<bool> has_schema(Connection& connection) {
   const auto rows =
-      connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery));
+      connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery) +
+                       " AND NOT " + std::string(kHasUserMadePartSql));
   return rows ? Result<bool>(!rows->empty()) : rows.error();
 }
 
@@ -99,6 +101,18 @@ template <class Work>
   return ("SELECT WHERE set_config('seshat.objects', ARRAY" + std::string(kOwnObjectsQuery) +
           "::text, true) IS NULL; ")
       .append(script);
+}
+
+// Runs kInstallSchemaSql and `more_sql`, unless that could give a user a part of the schema.
+[[nodiscard]] inline Result<void> install_schema(Connection& connection,
+                                                 const char* more_sql = "") {
+  return connection.execute(
+      "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF " + std::string(kHasUserMadePartSql) +
+      " OR EXISTS (SELECT FROM " + std::string(kCreatorsQuery) +
+      " AS c WHERE id IN (to_regrole('seshat_owner'), to_regrole('seshat_keys'))) THEN RAISE "
+      "'a user controls plpgsql, information_schema, seshat_owner or seshat_keys: drop it'; END "
+      "IF; END $$; " +
+      with_own_objects(kInstallSchemaSql) + more_sql);
 }
 
 // Installs Seshat's schema again, and keeps the result only if it differs. Logs what happens.
@@ -112,9 +126,7 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
   };
   const Result<void> repaired = in_transaction(connection, [&] {
     Result<void> result = describe(before);
-    if (result)
-      result = connection.execute("SET LOCAL client_min_messages = error; " +
-                                  with_own_objects(kInstallSchemaSql));
+    if (result) result = install_schema(connection);
     if (result) result = describe(after);
     return result && before == after ? connection.execute("ROLLBACK AND CHAIN") : result;
   });
@@ -166,8 +178,7 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
     const auto primary = connect(UnixSocketPort::kPrimary);
     if (!primary) return primary.error();
     // Release 1.2 drops a schema whose sequence is unused. The script fails if another session is faster.
-    Result<void> created = (*primary)->execute(with_own_objects(kInstallSchemaSql) +
-                                               "SELECT nextval('seshat.outbox_ids')");
+    Result<void> created = install_schema(**primary, "SELECT nextval('seshat.outbox_ids')");
     if (exists = has_schema(**primary); exists && !*exists) return created;
     for (int i = 0; i < 150 && (exists = has_schema(**local)) && !*exists; ++i)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));

@@ -121,8 +121,11 @@ class OutboxDelivery {
   // The high bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kRowIdBits = 48;
   // The SQL column list for reading rows of the outbox table.
+  // No statement here names the schema `seshat`. If that is renamed, a user can make one, and its
+  // code could leave SET ROLE.
   static constexpr std::string_view kOutboxColumnsSql =
-      " shard, batch, part, id, xid, database, seshat.encoded(command) ";
+      R"sql( shard, batch, part, id, xid, database,
+    array_to_string(ARRAY(SELECT ' x' || encode(convert_to(word, 'UTF8'), 'hex') FROM unnest(command) AS word), '') )sql";
 
   // One transaction's outbox rows for one shard. They are not in a batch yet.
   struct QueuedRowGroup {
@@ -212,9 +215,10 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared_xid_rows = connection_.query(
       "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
-      "DELETE FROM seshat.outbox WHERE error IS NULL AND origin <> (SELECT seshat.origin()); "
-      "DELETE FROM seshat.commits c "
-      "WHERE NOT EXISTS (SELECT FROM seshat.outbox WHERE xid = c.xid); "
+      "DELETE FROM information_schema.seshat_outbox WHERE error IS NULL AND origin <> (SELECT oid "
+      "FROM pg_database WHERE datname = current_database()); "
+      "DELETE FROM information_schema.seshat_commits c "
+      "WHERE NOT EXISTS (SELECT FROM information_schema.seshat_outbox WHERE xid = c.xid); "
       "SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts "
       "WHERE x::xid = transaction AND database = current_database()");
   if (!prepared_xid_rows) return prepared_xid_rows.error();
@@ -222,10 +226,10 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   for (const Connection::Row& row : *prepared_xid_rows)
     pending_xids.insert(parse_uint_or_zero(row.at(0)));
   if (Result<void> result = recompute_row_shards(pending_xids); !result) return result.error();
-  const auto claimed_rows =
-      connection_.query("SELECT" + std::string(kOutboxColumnsSql) +
-                        "FROM seshat.outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
-                        "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
+  const auto claimed_rows = connection_.query(
+      "SELECT" + std::string(kOutboxColumnsSql) +
+      "FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
+      "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
   if (!claimed_rows) return claimed_rows.error();
   add_claimed_rows(*claimed_rows);
   for (const Connection::Row& row : *claimed_rows)
@@ -239,7 +243,7 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
 inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_xids) {
   std::string statements = "BEGIN; DECLARE waiting CURSOR FOR SELECT" +
                            std::string(kOutboxColumnsSql) +
-                           "FROM seshat.outbox WHERE error IS NULL; ";
+                           "FROM information_schema.seshat_outbox WHERE error IS NULL; ";
   for (;;) {
     const auto rows = connection_.query(std::exchange(statements, {}) + "FETCH 16 FROM waiting");
     if (!rows) return rows.error();
@@ -249,9 +253,10 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
       const Result<raft::GroupId> shard =
           environment_.redis_bridge.validate_outbox_command(decode_command(row));
       if (!shard || *shard == parse_shard_id(row[0])) continue;
-      statements += "UPDATE seshat.outbox SET shard = " + std::to_string(shard->value) +
-                    pending_rows_where_prefix(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) +
-                    "= " + row[3] + "; ";
+      statements +=
+          "UPDATE information_schema.seshat_outbox SET shard = " + std::to_string(shard->value) +
+          pending_rows_where_prefix(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) + "= " +
+          row[3] + "; ";
     }
   }
 }
@@ -259,9 +264,11 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
 inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended_xids) {
   if (ended_xids.empty()) return {};
   const auto row_group_summaries = connection_.query(
-      "SELECT xid, shard, count(*), max(size) FROM seshat.outbox o WHERE xid = ANY " +
+      "SELECT xid, shard, count(*), max(size) FROM information_schema.seshat_outbox o WHERE xid = "
+      "ANY " +
       sql_array_of(ended_xids) +
-      " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM seshat.commits WHERE "
+      " AND batch IS NULL GROUP BY xid, shard ORDER BY (SELECT max(turn) FROM "
+      "information_schema.seshat_commits WHERE "
       "xid = o.xid) NULLS FIRST, xid");
   if (!row_group_summaries) return row_group_summaries.error();
   for (const Connection::Row& row : *row_group_summaries) {
@@ -293,7 +300,8 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
         "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   if (result && !deletion_sql.empty()) {
-    result = connection_.execute(deletion_sql + "DELETE FROM seshat.commits WHERE xid = ANY " +
+    result = connection_.execute(deletion_sql +
+                                 "DELETE FROM information_schema.seshat_commits WHERE xid = ANY " +
                                  sql_array_of(unreported_progress_.finished_xids));
     // Return without forming new batches, so that waiting SQL clients get their replies sooner.
     // wake_worker() schedules another call, which forms the batches.
@@ -320,11 +328,14 @@ inline Result<void> OutboxDelivery::claim_batches() {
       const std::string unclaimed_rows_where_clause =
           pending_rows_where_prefix(row_group.xid, shard_id) + "> " +
           std::to_string(row_group.last_claimed_row_id) + " AND batch IS NULL";
-      statements += "UPDATE seshat.outbox SET batch = pg_current_xact_id()::text::bigint, part = " +
-                    std::to_string(batch_row_count) + unclaimed_rows_where_clause;
+      statements +=
+          "UPDATE information_schema.seshat_outbox SET batch = pg_current_xact_id()::text::bigint, "
+          "part = " +
+          std::to_string(batch_row_count) + unclaimed_rows_where_clause;
       if (rows_to_claim < row_group.row_count) {
-        statements += " AND id < (SELECT id FROM seshat.outbox" + unclaimed_rows_where_clause +
-                      " ORDER BY id LIMIT 1 OFFSET " + std::to_string(rows_to_claim) + ")";
+        statements += " AND id < (SELECT id FROM information_schema.seshat_outbox" +
+                      unclaimed_rows_where_clause + " ORDER BY id LIMIT 1 OFFSET " +
+                      std::to_string(rows_to_claim) + ")";
       }
       statements.append(" RETURNING").append(kOutboxColumnsSql).append("; ");
       batch_row_count += rows_to_claim;
@@ -427,7 +438,7 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId shard_id, ShardD
     }
     if (row.error.empty()) continue;
     std::ranges::replace_if(row.error, [](char c) { return c < ' ' || c > '~'; }, '?');
-    statements += "UPDATE seshat.outbox SET error = " + quote_sql(row.error) +
+    statements += "UPDATE information_schema.seshat_outbox SET error = " + quote_sql(row.error) +
                   pending_rows_where_prefix(row.xid, shard_id) + "= " + std::to_string(row.id) +
                   "; ";
     unreported_progress_.errors.emplace_back(row.xid, row.error);
@@ -435,9 +446,9 @@ inline std::string OutboxDelivery::complete_batch(raft::GroupId shard_id, ShardD
   for (const auto& [xid, row_ids] : row_ids_by_xid) {
     if (delivery.queue.empty() || delivery.queue.front().xid != xid)
       unreported_progress_.finished_xid_shard_pairs.emplace_back(xid, shard_id);
-    statements += "DELETE FROM seshat.outbox" + pending_rows_where_prefix(xid, shard_id) +
-                  "BETWEEN " + std::to_string(row_ids.front()) + " AND " +
-                  std::to_string(row_ids.back()) + "; ";
+    statements += "DELETE FROM information_schema.seshat_outbox" +
+                  pending_rows_where_prefix(xid, shard_id) + "BETWEEN " +
+                  std::to_string(row_ids.front()) + " AND " + std::to_string(row_ids.back()) + "; ";
   }
   delivery.rows_per_request = kMaxBatchRows;
   unreported_progress_.shards_with_completed_batch.insert(shard_id);

@@ -19,6 +19,7 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/sql/postgres/connection.hpp"
+#include "seshat/sql/postgres/schema.hpp"
 
 namespace seshat::postgres {
 
@@ -26,7 +27,7 @@ namespace seshat::postgres {
 // change. The node is the bootstrap superuser, whose oid is 10. The limit -2 marks a database whose
 // DROP was interrupted.
 inline constexpr std::string_view kRegainAccessSql = R"sql(
-  UPDATE pg_authid SET rolname = 'renamed_' || oid WHERE rolname = 'seshat_admin' AND oid <> 10
+  UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid() WHERE rolname = 'seshat_admin' AND oid <> 10
     RETURNING 'another role had the name seshat_admin; it is now ' || rolname;
   UPDATE pg_authid SET rolname = 'seshat_admin', rolsuper = true, rolcanlogin = true
     WHERE oid = 10 AND NOT (rolname = 'seshat_admin' AND rolsuper AND rolcanlogin) RETURNING 'the role seshat_admin';
@@ -74,7 +75,12 @@ inline constexpr std::string_view kRepairStatementsQuery = R"sql(
         "repaired a change of the SQL administrator, because Seshat depends on the old state",
         {{"repair", repair}});
   };
-  const auto changes = primary.query(kRegainAccessSql);
+  const auto changes =
+      primary.query(std::string(kRegainAccessSql) +
+                    "UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid() WHERE rolname "
+                    "IN ('seshat_keys', 'seshat_owner') AND oid IN (SELECT id FROM " +
+                    std::string(kCreatorsQuery) +
+                    " AS c) RETURNING 'a user had made a role of Seshat; it is now ' || rolname");
   if (!changes) return changes.error();
   for (const Connection::Row& change : *changes) report(change.at(0));
   const auto statements = primary.query(kRepairStatementsQuery);

@@ -35,6 +35,18 @@ CREATE DATABASE app OWNER seshat_local STRATEGY file_copy;
 CREATE DATABASE keys ALLOW_CONNECTIONS false STRATEGY file_copy;
 )sql";
 
+// Subquery for the roles that ordinary users have created. Since PostgreSQL 16, the bootstrap
+// superuser grants a role's creator the ADMIN option and nothing else.
+inline constexpr std::string_view kCreatorsQuery =
+    R"sql((SELECT member AS creator, roleid AS id FROM pg_auth_members m
+  WHERE admin_option AND grantor = 10 AND member < roleid AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
+
+// Whether a user has made something in the place of what the administrator has dropped or renamed.
+inline constexpr std::string_view kHasUserMadePartSql =
+    R"sql(EXISTS (SELECT FROM pg_authid r WHERE NOT rolsuper AND (
+  oid IN (SELECT extowner FROM pg_extension WHERE extname = 'plpgsql' UNION SELECT nspowner FROM pg_namespace WHERE nspname = 'information_schema')
+  OR rolname = 'seshat_owner' AND rolcanlogin)))sql";
+
 // Subquery for the oids of the members of plpgsql that PostgreSQL has not put there.
 inline constexpr std::string_view kOwnObjectsQuery =
     R"sql((SELECT objid FROM pg_depend, pg_extension e, pg_language l
@@ -53,8 +65,7 @@ inline constexpr std::string_view kOwnObjectsQuery =
 //
 // Only seshat.connect() runs as the superuser, because dblink requires that. Users can't influence
 // this function. It takes no input, and the names in its body are resolved when it is created.
-inline constexpr std::string_view kInstallSchemaSql = R"sql(CREATE EXTENSION IF NOT EXISTS plpgsql;
-DO $$
+inline constexpr std::string_view kInstallSchemaSql = R"sql(DO $$
 DECLARE each record; own oid[] := current_setting('seshat.objects');
 BEGIN
   CREATE SCHEMA IF NOT EXISTS information_schema;
@@ -180,14 +191,20 @@ BEGIN
                    each.name, CASE WHEN each.runs_as_owner THEN 'seshat_owner' ELSE 'CURRENT_USER' END);
     IF each.runs_as_owner THEN EXECUTE format('GRANT ALL ON FUNCTION %s TO seshat_owner', each.name); END IF;
   END LOOP;
-  FOR each IN SELECT oid::regclass AS name, relowner FROM pg_class WHERE oid = ANY (relations) LOOP
+  FOR each IN SELECT oid::regclass AS name, relowner, relrowsecurity FROM pg_class WHERE oid = ANY (relations) LOOP
+    IF each.relrowsecurity THEN EXECUTE format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', each.name); END IF;
     IF each.relowner <> 'seshat_owner'::regrole THEN EXECUTE format('ALTER TABLE %s OWNER TO seshat_owner', each.name); END IF;
     EXECUTE format('GRANT ALL ON %s TO seshat_owner', each.name);
   END LOOP;
-  GRANT USAGE ON SCHEMA seshat TO seshat_keys, seshat_owner;
-  GRANT SELECT ON seshat.outbox TO seshat_keys;
-  GRANT EXECUTE ON FUNCTION seshat.call, seshat.at_commit, seshat.get, seshat.hash, seshat.list, seshat.set,
-    seshat.sorted_set, seshat.forget_errors TO seshat_keys;
+  -- What the administrator has revoked from seshat_keys stays revoked. So only a new object or role gets a grant.
+  FOR each IN SELECT 'seshat'::regnamespace::oid AS id, 'USAGE ON SCHEMA seshat' AS what
+      UNION ALL SELECT 'seshat.outbox'::regclass, 'SELECT ON seshat.outbox'
+      UNION ALL SELECT oid, 'EXECUTE ON FUNCTION ' || oid::regprocedure FROM pg_proc
+        WHERE oid = ANY (functions) AND proname ~ '^(call|at_commit|get|hash|list|set|sorted_set|forget_errors)$' LOOP
+    IF each.id <> ALL (own) OR each.id < 'seshat_keys'::regrole::oid THEN EXECUTE format('GRANT %s TO seshat_keys', each.what); END IF;
+  END LOOP;
+  GRANT USAGE ON SCHEMA seshat TO seshat_owner;
+  IF NOT has_table_privilege('seshat_owner', 'pg_database', 'SELECT') THEN GRANT SELECT ON pg_database TO seshat_owner; END IF;
   GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
     seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
   FOR each IN SELECT oid::regprocedure AS name FROM pg_proc WHERE proname = 'pg_logical_emit_message' AND oid < 16384
@@ -209,10 +226,10 @@ END $$;
 inline constexpr std::string_view kDescribeSchemaQuery =
     R"sql(SELECT string_agg(line, ' ' ORDER BY line)
   FROM CAST(current_setting('seshat.objects') AS oid[]) AS own, LATERAL (
-    SELECT concat(nspname, nspowner, nspacl) FROM pg_namespace WHERE oid = ANY (own)
+    SELECT concat(nspname, nspowner, nspacl, has_table_privilege('seshat_owner', 'pg_database', 'SELECT')) FROM pg_namespace WHERE oid = ANY (own)
     UNION ALL SELECT concat(pg_get_functiondef(oid), proowner, coalesce(proacl, acldefault('f', proowner))) FROM pg_proc
       WHERE oid = ANY (own) AND prokind = 'f' OR proname = 'pg_logical_emit_message' AND oid < 16384
-    UNION ALL SELECT concat(oid::regclass, relowner, coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
+    UNION ALL SELECT concat(oid::regclass, relowner, relrowsecurity, coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid ORDER BY attnum),
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";

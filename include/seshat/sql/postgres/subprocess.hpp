@@ -132,6 +132,9 @@ class Subprocess {
       const std::lock_guard lock(output_mutex_);
       output_pipe_ = FileHandle(pipe_fds[0]);
       ::fcntl(pipe_fds[0], F_SETFL, O_NONBLOCK);
+#ifdef F_SETPIPE_SZ  // long messages of several processes mix only when the pipe is full
+      ::fcntl(pipe_fds[0], F_SETPIPE_SZ, 1 << 20);
+#endif
     }
     const pid_t pid = has_pipe ? spawn(FileHandle(pipe_fds[1])) : -1;
     if (pid < 0) return set_exit_result(error_from_errno(program_name() + " can't be started"));

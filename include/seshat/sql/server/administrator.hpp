@@ -47,32 +47,37 @@ class Administrator {
  private:
   [[nodiscard]] Result<void> apply_if_new(postgres::Connection& primary) {
     const auto row = primary.query_row(
-        "SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres') "
-        "FROM pg_control_system()",
-        2);
+        "SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'), "
+        "to_regclass('information_schema.seshat_facts') IS NULL AND shobj_description(10, "
+        "'pg_authid') IS NOT NULL "
+        "FROM pg_control_system(); COMMENT ON ROLE seshat_admin IS 'has applied "
+        "sql.admin_password'",
+        3);
     if (!row) return row.error();
     // All nodes take the same salt, so that they recognize a password by its hash.
     hash_ = is_scram_hash(password_) ? password_ : scram_hash(password_, row->at(0));
     const Result<bool> is_new = postgres::record_once(primary, "password " + hash_);
     if (!is_new) return is_new.error();
-    if (!*is_new) {
+    const bool has_lost_facts = row->at(2) == "t";  // with the database postgres
+    if (!*is_new || has_lost_facts) {
       if (row->at(1) != hash_)
         logger_.warn(
             "the password of postgres was changed after sql.admin_password, and stays. To set it "
             "again, give the setting a value that it never had");
       return {};
     }
-    const Result<void> restricted =
-        primary.execute(std::string(kWithOldRolesSql).append(kRestrictCreatorsSql));
+    const Result<void> restricted = primary.execute(with_old_roles().append(kRestrictCreatorsSql));
     return restricted ? enable_role(primary, true) : restricted;
   }
 
   // Without `replaces_password`, a usable password stays.
   [[nodiscard]] Result<void> enable_role(postgres::Connection& primary, bool replaces_password) {
-    // A user may have created a role of this name, and functions that run with its rights.
+    // A user may have created a role of this name, and functions that run with its rights. Users
+    // can't give a role BYPASSRLS.
     const auto rows = primary.query(
-        "UPDATE pg_authid SET rolname = 'renamed_' || oid WHERE rolname = 'postgres' AND NOT "
-        "rolsuper; "
+        "UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid() WHERE rolname = 'postgres' "
+        "AND NOT "
+        "(rolsuper OR rolbypassrls AND rolcreaterole); "
         "SELECT rolpassword ~ '^SCRAM' FROM pg_authid WHERE rolname = 'postgres'");
     if (!rows) return rows.error();
     const bool sets_password = replaces_password || rows->empty() || rows->front().at(0) != "t";

@@ -54,8 +54,9 @@ class LoginAuthorizer {
   // Returns the rights of the session whose backend process is `pid`.
   [[nodiscard]] Result<SessionRights> query_session_rights(std::uint64_t pid) {
     const auto row = query_row(
-        std::string(kWithOldRolesSql) +
-        "SELECT datid, pg_has_role(r.oid, to_regrole('seshat_keys'), 'USAGE'), r.oid NOT IN "
+        with_old_roles() +
+        "SELECT datid, pg_has_role(r.oid, (SELECT id FROM own WHERE name = 'seshat_keys'), "
+        "'USAGE'), r.oid NOT IN "
         "(SELECT id FROM creators), rolsuper, " +
         std::string(kOldRoleRefusalSql) + " FROM pg_stat_get_activity(" + std::to_string(pid) +
         ") JOIN pg_database d ON d.oid = datid JOIN pg_authid r ON r.oid = usesysid");

@@ -9,35 +9,39 @@
 #ifndef SESHAT_SQL_SERVER_OLD_ROLES_HPP
 #define SESHAT_SQL_SERVER_OLD_ROLES_HPP
 
+#include <string>
 #include <string_view>
+
+#include "seshat/sql/postgres/schema.hpp"
 
 namespace seshat::sql_server {
 
 // Begins a query, and defines these tables:
-//   creators   Since PostgreSQL 16, the bootstrap superuser (oid 10) grants a role's creator the
-//              ADMIN option and nothing else. Roles that a superuser creates have no row.
+//   creators   see postgres::kCreatorsQuery
+//   own        the roles seshat_*, apart from those that users have created
 //   old_roles  the marked roles, and all that they have created
-inline constexpr std::string_view kWithOldRolesSql = R"sql(WITH RECURSIVE
-  creators AS (SELECT member AS creator, roleid AS id FROM pg_auth_members m
-    WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'),
+[[nodiscard]] inline std::string with_old_roles() {
+  return "WITH RECURSIVE creators AS " + std::string(postgres::kCreatorsQuery) + R"sql(,
+  own AS (SELECT oid AS id, rolname AS name FROM pg_authid WHERE rolname ~ '^seshat_' AND oid NOT IN (SELECT id FROM creators)),
   old_roles AS (
-    SELECT member AS id, rolcanlogin OR roleid::regrole::text = 'seshat_groups' AS is_unlocked
-      FROM pg_auth_members JOIN pg_authid r ON r.oid = member
-      WHERE roleid::regrole::text IN ('seshat_users', 'seshat_readers', 'seshat_groups', 'seshat_operator')
+    SELECT member AS id, rolcanlogin OR name = 'seshat_groups' AS is_unlocked
+      FROM pg_auth_members JOIN pg_authid r ON r.oid = member JOIN own ON own.id = roleid
+      WHERE name IN ('seshat_users', 'seshat_readers', 'seshat_groups', 'seshat_operator')
     UNION SELECT creators.id, is_unlocked FROM old_roles JOIN creators ON creator = old_roles.id) )sql";
+}
 
-// Why the role `r` may not enter the database `d`, or NULL. It needs kWithOldRolesSql.
+// Why the role `r` may not enter the database `d`, or NULL. It needs with_old_roles().
 inline constexpr std::string_view kOldRoleRefusalSql = R"sql(CASE
   WHEN rolsuper OR rolname = 'seshat_local' AND datdba = 10 THEN NULL
-  WHEN pg_has_role(r.oid, to_regrole('seshat_stand_ins'), 'MEMBER') THEN 'this role is for Seshat itself'
+  WHEN pg_has_role(r.oid, (SELECT id FROM own WHERE name = 'seshat_stand_ins'), 'MEMBER') THEN 'this role is for Seshat itself'
   -- An operator is a member of all users. Any query in a user's database can run that user's code.
-  WHEN pg_has_role(r.oid, to_regrole('seshat_operator'), 'MEMBER') AND (datname <> 'postgres' OR EXISTS (
+  WHEN pg_has_role(r.oid, (SELECT id FROM own WHERE name = 'seshat_operator'), 'MEMBER') AND (datname <> 'postgres' OR EXISTS (
       SELECT FROM pg_authid p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper OR p.rolreplication
         OR p.rolname ~ '^pg_.*_server_' OR p.rolcreaterole AND current_setting('server_version_num')::int < 160000)))
     THEN 'permission denied: an operator may enter only the database postgres, and only if it could not become a superuser. '
       || 'Use the administrator, or a new role with the rights that you need'
   WHEN r.oid IN (SELECT id FROM old_roles GROUP BY id HAVING NOT bool_or(is_unlocked))
-      OR current_setting('server_version_num')::int >= 160000 AND to_regrole('seshat_users') IS NOT NULL
+      OR current_setting('server_version_num')::int >= 160000 AND (SELECT id FROM own WHERE name = 'seshat_users') IS NOT NULL
         AND rolname <> 'seshat_local' AND r.oid NOT IN (SELECT id FROM old_roles)
         AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10)
     THEN format('the maker of the role %I is locked or gone', rolname)
@@ -47,12 +51,12 @@ inline constexpr std::string_view kOldRoleRefusalSql = R"sql(CASE
     THEN format('permission denied for this database: its owner must GRANT CONNECT to %I by name', rolname)
   END)sql";
 
-// Runs before a cluster gets its first administrator, and needs kWithOldRolesSql. From then on, a
+// Runs before a cluster gets its first administrator, and needs with_old_roles(). From then on, a
 // role without a creator counts as the administrator's, so users must neither have nor make one.
 inline constexpr std::string_view kRestrictCreatorsSql = R"sql(
   UPDATE pg_authid SET rolcreaterole = false, rolcanlogin = rolcanlogin AND oid IN (SELECT id FROM old_roles)
   WHERE oid >= 16384 AND NOT rolbypassrls AND current_setting('server_version_num')::int >= 160000
-    AND to_regrole('seshat_users') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10))sql";
+    AND (SELECT id FROM own WHERE name = 'seshat_users') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_authid WHERE rolsuper AND oid <> 10))sql";
 
 }  // namespace seshat::sql_server
 

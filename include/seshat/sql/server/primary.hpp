@@ -92,10 +92,10 @@ class PrimaryServices {
     const std::lock_guard lock(mutex_);
     oids_with_schema_.insert(oid);
   }
-  // Notes that a client has got an error which a damaged schema `seshat` could cause.
+  // Notes that a client has got an error which a missing or damaged schema `seshat` could cause.
   void suspect_schema(postgres::Oid oid) {
     const std::lock_guard lock(mutex_);
-    if (oids_with_schema_.contains(oid)) suspect_oids_.insert(oid);
+    suspect_oids_.insert(oid);
   }
   // Repairs what a superuser has damaged. One thread calls it every Upkeep::kInterval. Most errors
   // of clients have other causes, so it checks at most one schema in kSchemaCheckIntervalMs.

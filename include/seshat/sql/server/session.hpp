@@ -718,7 +718,8 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
     return ReplyKind::kBlockedChange;
   if (const std::string_view sqlstate =
           type == 'E' ? pgwire::find_error_field(reply.body(), 'C') : "";
-      sqlstate.starts_with("42") || sqlstate == "3F000")
+      (sqlstate.starts_with("42") || sqlstate == "3F000") &&
+      reply.body().find("seshat") != std::string_view::npos)
     return ReplyKind::kPossibleDamage;
   if (type == 'N' && pgwire::find_error_field(reply.body(), 'R') == "SyncRepWaitForLSN")
     return ReplyKind::kEarlyCommit;
@@ -784,7 +785,10 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
         "subscriptions run only with max_logical_replication_workers in sql.settings, and a "
         "failover can lose their rows unless they have synchronous_commit = on");
   if (kind == ReplyKind::kEarlyCommit) environment_.reply_gate.count_early_commit();
-  if (kind == ReplyKind::kPossibleDamage) primary_services_->suspect_schema(database_oid_);
+  if (kind == ReplyKind::kPossibleDamage) {
+    const auto rights = environment_.login_authorizer.query_session_rights(backend_pid_);
+    if (rights && rights->may_use_redis_keys) primary_services_->suspect_schema(database_oid_);
+  }
   if (kind == ReplyKind::kOther || kind == ReplyKind::kEarlyCommit ||
       kind == ReplyKind::kPossibleDamage)
     return "";

@@ -98,7 +98,11 @@ class Upkeep {
                                  "RETURNING format('ALTER SUBSCRIPTION %I ENABLE', subname), "
                                  "(SELECT datname FROM pg_database WHERE oid = subdbid)");
     });
-    if (!result) return result;
+    if (!result) {  // for example, a prepared transaction has locked a job, and a client must end it
+      logger_.warn("no subscription or job runs until a restart can disable them in this copy",
+                   {{"reason", result.error().text}});
+      return {};
+    }
     home_.remove_all(postgres::kCopyMarkerFile);
     const std::string settings = to_lower(config_.settings);
     needs_restart_ = settings.find("pg_cron") != settings.npos ||
@@ -118,7 +122,8 @@ class Upkeep {
                                                            {.timeout = std::chrono::seconds(15)});
       if (!database || !*database) continue;  // then pg_cron can't open it either
       const auto extensions = (*database)->query(
-          "SET synchronous_commit = local; SELECT FROM pg_extension WHERE extname = 'pg_cron'");
+          "SET synchronous_commit = local; SET lock_timeout = '2s'; SELECT FROM pg_extension WHERE "
+          "extname = 'pg_cron'");
       if (!extensions) return extensions.error();
       if (extensions->empty()) continue;
       Result<void> disabled = disable(**database, R"sql(
