@@ -1,6 +1,5 @@
 # Seshat. `make help` lists the usual targets; everything that is built goes under build/.
 #
-#   make TLS=no             without OpenSSL, and so without TLS for clients or cluster.secret
 #   make HTTP=no            without libmicrohttpd, and so without metrics, health probes and the live page
 #   make JEMALLOC=no        with the system's malloc, even if jemalloc is installed
 #   make LUA=no             without Lua, and so without scripts (EVAL)
@@ -130,7 +129,7 @@ endif
 
 # pkg-config takes a second (gRPC needs 100 libraries), so its output is kept in a file. Targets that build
 # nothing themselves do not read it: `make deps` must work before pkg-config is installed.
-REQUIRED  := rocksdb grpc++ libzstd
+REQUIRED  := rocksdb grpc++ libzstd openssl
 NO_BUILD  := default help deps run cluster test bench check check-rest portable-test lint lint-format \
                lint-layers asan tsan coverage fuzz format uninstall clean export single-header sim-show lesson exercise \
                slides learn-links release deb archive
@@ -138,7 +137,7 @@ ifneq ($(filter-out $(NO_BUILD),$(MAKECMDGOALS)),)
 include build/packages.mk
 endif
 # The file is made again when a package is added, too. Its .pc file has the old date of the package.
-PC_FILES   := $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 openssl libmicrohttpd lua5.1-c++ jemalloc, \
+PC_FILES   := $(wildcard $(foreach p,$(REQUIRED) tomlplusplus catch2 libmicrohttpd lua5.1-c++ jemalloc, \
                 $(addsuffix /$p.pc,/usr/lib*/pkgconfig /usr/lib/*/pkgconfig /usr/share/pkgconfig \
                   /usr/local/*/pkgconfig /opt/homebrew/*/pkgconfig $(subst :, ,$(PKG_CONFIG_PATH)))))
 PKG_SEARCH := $(strip $(PKG_CONFIG) $(PKG_CONFIG_LIBDIR) $(PC_FILES))
@@ -149,8 +148,6 @@ build/packages.mk: scripts/find-packages $(PC_FILES)
 	@mkdir -p $(@D)
 	@{ echo "PKG_SEARCHED := $(PKG_SEARCH)"; $< '$(PKG_CONFIG)' $(REQUIRED); } > $@
 
-# TLS for clients, and the secret of a cluster, need OpenSSL.
-TLS ?= $(if $(OPENSSL_LIBS),yes,no)
 # Metrics and health probes are served over HTTP if libmicrohttpd is installed.
 HTTP ?= $(if $(HTTP_LIBS),yes,no)
 # Scripts need the Lua library that is compiled as C++. It is linked statically, because all nodes of a release
@@ -172,16 +169,15 @@ NANOPB_LIBS   ?= -lprotobuf-nanopb
 NANOPB        ?= $(shell command -v nanopb_generator.py || command -v nanopb_generator || true)
 
 WARNINGS   := -Wall -Wextra -Wpedantic
-DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED $(if $(filter yes,$(TLS)),-DSESHAT_WITH_TLS) \
+DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED \
                 $(if $(filter yes,$(HTTP)),-DSESHAT_WITH_HTTP) $(if $(filter yes,$(LUA)),-DSESHAT_WITH_LUA)
-INCLUDES    = -Iinclude -I$(GEN) $(patsubst -I%,-isystem %,$(PKG_CFLAGS) $(OPENSSL_CFLAGS) $(HTTP_CFLAGS) $(LUA_CFLAGS)) \
+INCLUDES    = -Iinclude -I$(GEN) $(patsubst -I%,-isystem %,$(PKG_CFLAGS) $(HTTP_CFLAGS) $(LUA_CFLAGS)) \
                 $(NANOPB_CFLAGS)
 # Without contraction: a * b + c must have the same result on every processor.
 CXX_COMMON  = -std=c++20 -ffp-contract=off $(WARNINGS) $(DEFINES) $(INCLUDES) -Itests
 CXX_FLAGS   = $(CXX_COMMON) $(FLAGS_$(VARIANT)) $(EXTRA) -pthread $(CPPFLAGS) $(CXXFLAGS)
-CORE_LIBS   = $(NANOPB_LIBS) $(if $(filter yes,$(LUA)),$(LUA_LIBS))
-LINK_LIBS   = $(PKG_LIBS) $(if $(filter yes,$(TLS)),$(OPENSSL_LIBS)) \
-                $(if $(filter yes,$(HTTP)),$(HTTP_LIBS)) $(CORE_LIBS) -pthread $(LDLIBS)
+CORE_LIBS   = $(NANOPB_LIBS) $(CRYPTO_LIBS) $(if $(filter yes,$(LUA)),$(LUA_LIBS))
+LINK_LIBS   = $(PKG_LIBS) $(if $(filter yes,$(HTTP)),$(HTTP_LIBS)) $(CORE_LIBS) -pthread $(LDLIBS)
 # Diagnostics pass through a file, so colour has to be asked for; it is no part of the flags' stamp.
 COLOUR     := $(if $(MAKE_TERMERR),-fdiagnostics-color=always)
 # The same is true for this. Where each processor has 6 GB, g++ collects less garbage, which saves a tenth of its time.
@@ -424,7 +420,7 @@ compile_commands.json: $(GEN_HDRS) FORCE
 
 VERSION = $(shell awk '/define SESHAT_VERSION_(MAJOR|MINOR|PATCH)/ { v = v s $$3; s = "." } END { print v }' include/seshat/version.hpp)
 INSTALL = DESTDIR='$(DESTDIR)' PREFIX='$(PREFIX)' VERSION=$(VERSION) OWN_LUA=$(OWN_LUA) scripts/install
-REQUIRES = $(PACKAGES) $(if $(filter yes,$(TLS)),openssl) $(if $(filter yes,$(HTTP)),libmicrohttpd gnutls)
+REQUIRES = $(PACKAGES) $(if $(filter yes,$(HTTP)),libmicrohttpd gnutls)
 # Lua's own .pc file names its shared library.
 system_lua = $(if $(filter yes,$(LUA)),$(if $(OWN_LUA),,$(1)))
 

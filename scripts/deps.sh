@@ -7,7 +7,7 @@ usage() {
 usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [--with-node] [--with-apps] [--dry-run]
 
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC and toml++; where they are
-                packaged, also OpenSSL, libmicrohttpd, jemalloc and Lua 5.1, which are optional
+                packaged, also libmicrohttpd, jemalloc and Lua 5.1, which are optional
   --run         also what `make run` and `make cluster` need: redis-cli and Python
   --test        also what `make test` needs: Catch2 and pytest
   --check       also what `make check` needs: redis-py, hiredis, clang's tools, valgrind (the default)
@@ -143,7 +143,7 @@ missing_elsewhere() {
   local tool package python=${PYTHON:-/usr/bin/python3}
   command -v "$python" >/dev/null || python=${PYTHON:-python3}  # the Makefile runs the tests with this one
   command -v "${PKG_CONFIG:-pkg-config}" >/dev/null || echo pkg-config
-  for package in rocksdb libzstd grpc++; do
+  for package in rocksdb libzstd grpc++ openssl; do
     "${PKG_CONFIG:-pkg-config}" --exists $package 2>/dev/null || echo "$package (pkg-config does not find it)"
   done
   compiler=${CXX:-$(command -v g++ || command -v clang++ || true)}

@@ -35,7 +35,6 @@
 #include "seshat/peer/grpc_log.hpp"
 #include "seshat/server.hpp"
 #include "seshat/sql/postgres/settings_check.hpp"
-#include "seshat/tls.hpp"
 #include "seshat/version.hpp"
 
 // jemalloc reads these settings if the Makefile has linked it. They keep freed memory from piling
@@ -156,8 +155,8 @@ int run(int argc, char** argv) {
                  stdout);
       return 0;
     case seshat::ConfigLoadResult::Action::kShowVersion:
-      std::printf("seshat %s\nTLS for clients: %s\nHTTP endpoint: %s\n", seshat::kVersion.data(),
-                  seshat::tls::kIsAvailable ? "yes" : "no", seshat::kHasHttp ? "yes" : "no");
+      std::printf("seshat %s\nHTTP endpoint: %s\n", seshat::kVersion.data(),
+                  seshat::kHasHttp ? "yes" : "no");
       return 0;
     case seshat::ConfigLoadResult::Action::kReportErrors:
       return refuse(loaded.problems);

@@ -349,9 +349,6 @@ class ArgumentParser {
     if (certificate.path.empty() != private_key.path.empty()) {
       record_usage_error("--tls-cert-file and --tls-key-file belong together");
     }
-    if (source_url->uses_tls && !tls::kIsAvailable) {
-      record_usage_error("rediss://: " + std::string(tls::kNotAvailableMessage));
-    }
     if (!source_url->uses_tls && !(certificate.path.empty() && ca_certificates.path.empty())) {
       record_usage_error("the --tls-...-file flags are for a URL that begins with rediss://");
     }
@@ -421,7 +418,6 @@ class ArgumentParser {
     }
     if (!uses_tls_ && !client_settings.tls_only) return;
     if (!config_result.problems.empty()) record_usage_error(config_result.problems.front().text());
-    if (!tls::kIsAvailable) record_usage_error("--tls: " + std::string(tls::kNotAvailableMessage));
     if (!is_address_explicit && client_settings.tls_port == 0) {
       record_usage_error("--tls: " + config_file_ +
                          " has no client.tls_port; --addr HOST:PORT names one");

@@ -8,7 +8,7 @@
 #ifndef SESHAT_SESHAT_HPP
 #define SESHAT_SESHAT_HPP
 
-// 1. These need only the standard library (tls.hpp: OpenSSL), and can be copied into any project.
+// 1. These need only the standard library (tls.hpp and SHA: OpenSSL), and can be copied into any project.
 //    base/ contains general tools.
 #include "seshat/base/log_queue.hpp"  // writes log lines on its own thread
 #include "seshat/base/signals.hpp"    // sets up the signal handling of a program

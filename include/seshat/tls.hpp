@@ -13,8 +13,7 @@
 //             ends the session with an explanation.
 // Threads:    any thread may create sessions from a loaded Context. A Session belongs to one thread
 //             at a time.
-// Needs:      OpenSSL 1.1.1 or newer, if SESHAT_WITH_TLS is defined. Otherwise load() reports that
-//             this program was built without TLS.
+// Needs:      OpenSSL 1.1.1 or newer.
 #ifndef SESHAT_TLS_HPP
 #define SESHAT_TLS_HPP
 
@@ -34,24 +33,13 @@
 #include <utility>
 #include <vector>
 
-#ifdef SESHAT_WITH_TLS
 #include <openssl/bio.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <openssl/x509.h>
 #include <openssl/x509v3.h>
-#endif
 
 namespace seshat::tls {
-
-#ifdef SESHAT_WITH_TLS
-inline constexpr bool kIsAvailable = true;
-#else
-inline constexpr bool kIsAvailable = false;
-#endif
-
-inline constexpr std::string_view kNotAvailableMessage =
-    "this program was built without TLS; build it with OpenSSL installed (pkg-config openssl)";
 
 // A PEM file that the configuration names.
 struct PemFile {
@@ -76,14 +64,6 @@ enum class PeerVerification : std::uint8_t { kNone, kOptional, kRequired };
 
 enum class Role : std::uint8_t { kServer, kClient };
 
-#ifdef SESHAT_WITH_TLS
-using NativeContext = SSL_CTX;
-using NativeSession = SSL;
-#else
-struct NativeContext {};
-struct NativeSession {};
-#endif
-
 // The certificates and settings that TLS sessions share (OpenSSL's SSL_CTX).
 class Context {
  public:
@@ -106,7 +86,7 @@ class Context {
   // the reason if that fails, and nullopt otherwise.
   [[nodiscard]] std::optional<std::string> why_not_signed_by_ca() const;
   // Returns OpenSSL's SSL_CTX.
-  [[nodiscard]] NativeContext* native_handle() const { return native_handle_.get(); }
+  [[nodiscard]] SSL_CTX* native_handle() const { return native_handle_.get(); }
   [[nodiscard]] Role role() const { return role_; }
 
   static constexpr int kExpiryWarningDays = 14;
@@ -118,7 +98,7 @@ class Context {
       const PemFile& file, PeerVerification peer_verification);
   void find_expiry(const PemFiles& files, PeerVerification peer_verification);
 
-  std::shared_ptr<NativeContext> native_handle_;
+  std::shared_ptr<SSL_CTX> native_handle_;
   Role role_ = Role::kServer;
   std::optional<PemFileProblem> expiry_warning_;
   std::int64_t certificate_expires_at_secs_ = 0;
@@ -175,7 +155,7 @@ class Session {
     has_failed_.store(true, std::memory_order_release);
   }
 
-  std::unique_ptr<NativeSession, void (*)(NativeSession*)> native_handle_;
+  std::unique_ptr<SSL, void (*)(SSL*)> native_handle_;
   std::string encrypted_input_;  // received bytes for OpenSSL to read
   [[maybe_unused]] std::size_t input_read_offset_ = 0;
   std::string pending_output_;
@@ -191,8 +171,6 @@ class Session {
 // =================================================================================================
 // Bodies
 // =================================================================================================
-
-#ifdef SESHAT_WITH_TLS
 
 // The largest plain text of one TLS record.
 inline constexpr std::size_t kMaxRecordPlaintextBytes = 16'384;
@@ -622,30 +600,6 @@ inline void Session::fail_with_openssl_error() {
   const int reason = ERR_GET_REASON(ERR_peek_last_error());
   mark_failed(detail::explain_tls_error(reason, SSL_get_verify_result(native_handle_.get())));
 }
-
-#else  // without OpenSSL, load() always fails, so there are no sessions
-
-inline std::optional<PemFileProblem> Context::load(const PemFiles& files, Role, PeerVerification) {
-  return PemFileProblem{files.certificate, std::string(kNotAvailableMessage)};
-}
-
-inline std::optional<std::string> Context::why_not_signed_by_ca() const {
-  return std::string(kNotAvailableMessage);
-}
-
-inline void Context::require_alpn_protocol(const char*) {}
-
-inline Session::Session(const Context&, const std::string&)
-    : native_handle_(nullptr, [](NativeSession*) {}) {}
-inline Session::~Session() = default;
-template <class Bytes>
-Session::Status Session::decrypt(std::string_view, Bytes&, std::size_t&) {
-  return Status::kFailed;
-}
-inline bool Session::encrypt(std::string&) { return false; }
-inline void Session::close() {}
-
-#endif
 
 }  // namespace seshat::tls
 

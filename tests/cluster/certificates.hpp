@@ -32,7 +32,6 @@ class Certificates {
   explicit Certificates(std::filesystem::path dir) : dir_(std::move(dir)) {}
 
   [[nodiscard]] static std::optional<std::string> why_not() {
-    if (!tls::kIsAvailable) return "built without OpenSSL";
     if (std::system("command -v openssl >/dev/null") != 0) return "there is no openssl tool";
     if (std::system("redis-cli --help 2>&1 | grep -q -- --cacert") != 0) {
       return "there is no redis-cli that speaks TLS";

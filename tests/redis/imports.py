@@ -15,15 +15,14 @@ READER = ["ACL", "SETUSER", "reader", "on", ">p@ss/word", "~*", "+@read", "+@con
 BLIND = ["ACL", "SETUSER", "blind", "on", ">secret", "~*", "+@read", "+@connection", "+info", "-pttl", "-pexpiretime"]
 
 
-def why_no_tls(binary):
-    """None if Redis, openssl and the program can be tested with TLS."""
+def why_no_tls():
+    """None if Redis can be tested with TLS."""
     if not shutil.which("openssl"):
         return "there is no openssl"
     usage = subprocess.run(["redis-cli", "--help"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if "--cacert" not in usage.stdout:
         return "redis-cli was built without TLS"
-    _, output = run_seshat(binary, "import", "rediss://localhost:1", "--into", "localhost:1")
-    return "seshat was built without TLS" if "built without TLS" in output else None
+    return None
 
 
 class ImportTest:

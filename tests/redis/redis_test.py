@@ -183,7 +183,7 @@ def test_dump(run, options, monkeypatch):
 
 @pytest.mark.parametrize("name", ["logins_and_databases", "old_version", "large_value", "with_tls"])
 def test_import(run, name):
-    if name == "with_tls" and (why := why_no_tls(SESHAT)):
+    if name == "with_tls" and (why := why_no_tls()):
         pytest.skip(why)
     getattr(ImportTest(run, run.servers, SESHAT, redis_server, lambda directory, *flags, **more: seshat(directory, SESHAT, *flags, **more)), name)()
 

@@ -395,10 +395,6 @@ TEST_CASE("an import logs in with the URL or REDISCLI_AUTH", "[cli]") {
 }
 
 TEST_CASE("an import can use TLS", "[cli]") {
-  if (tests::skips(tls::kIsAvailable ? std::nullopt
-                                     : std::optional("this program was built without TLS"))) {
-    return;
-  }
   const auto with_tls = parsed("import", {"rediss://h:1", "--data-dir", "d", "--tls-ca-file", "a",
                                           "--tls-cert-file", "b", "--tls-key-file", "c"});
   REQUIRE(with_tls);

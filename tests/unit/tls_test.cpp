@@ -10,8 +10,6 @@
 #include "support/catch.hpp"
 #include "support/temporary_dir.hpp"
 
-#ifdef SESHAT_WITH_TLS
-
 namespace seshat::tls::tls_test {
 namespace {
 
@@ -244,15 +242,3 @@ TEST_CASE("a certificate that its authority has not signed is known before other
 }  // namespace
 
 }  // namespace seshat::tls::tls_test
-
-#else
-
-TEST_CASE("without OpenSSL nothing is loaded, and that is said", "[tls]") {
-  seshat::tls::Context context;
-  const auto fault =
-      context.load({}, seshat::tls::Role::kServer, seshat::tls::PeerVerification::kNone);
-  REQUIRE(fault);
-  CHECK_THAT(fault->description, StartsWith("this program was built without TLS"));
-}
-
-#endif

@@ -124,21 +124,6 @@ inline std::string AccessTokens::sign_expiry(std::string_view expiry) const {
 // if a node has an IPv6 address, the page may connect to every host, because a policy can't name
 // IPv6 addresses.
 
-namespace admin_detail {
-
-inline std::string sha256_base64(std::string_view text) {
-  std::array<unsigned char, 32> hash{};
-  if (gnutls_hash_fast(GNUTLS_DIG_SHA256, text.data(), text.size(), hash.data()) != 0) return {};
-  const gnutls_datum_t raw_hash = {hash.data(), static_cast<unsigned>(hash.size())};
-  gnutls_datum_t encoded = {nullptr, 0};
-  if (gnutls_base64_encode2(&raw_hash, &encoded) != 0) return {};
-  std::string base64_hash(reinterpret_cast<const char*>(encoded.data), encoded.size);
-  gnutls_free(encoded.data);
-  return base64_hash;
-}
-
-}  // namespace admin_detail
-
 // Returns the hashes of the inline scripts in `page`, for the script-src directive of the
 // Content-Security-Policy. Each <script> tag without attributes adds a space and 'sha256-...'.
 [[nodiscard]] inline std::string format_script_hashes(std::string_view page) {
@@ -149,7 +134,7 @@ inline std::string sha256_base64(std::string_view text) {
     script_offset += kScriptTag.size();
     const std::string_view script =
         page.substr(script_offset, page.find("</script", script_offset) - script_offset);
-    hashes += " 'sha256-" + admin_detail::sha256_base64(script) + "'";
+    hashes += " 'sha256-" + to_base64(digest(EVP_sha256(), script)) + "'";
   }
   return hashes;
 }

@@ -7,8 +7,11 @@
 #ifndef SESHAT_BASE_SCRAM_HPP
 #define SESHAT_BASE_SCRAM_HPP
 
+#include <openssl/evp.h>
+#include <openssl/hmac.h>
+
 #include <algorithm>
-#include <cstddef>
+#include <array>
 #include <cstdint>
 #include <string>
 #include <string_view>
@@ -21,49 +24,14 @@ namespace seshat {
 
 inline constexpr std::string_view kScramPrefix = "SCRAM-SHA-256$";
 
-namespace scram_detail {
-
-inline constexpr std::string_view kBase64Digits =
-    "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-inline std::string sha256_bytes(std::string_view text) {
-  std::string bytes;
-  for (const std::uint32_t word : sha256(text)) {
-    for (int shift = 24; shift >= 0; shift -= 8) bytes += static_cast<char>(word >> shift);
-  }
-  return bytes;
-}
-
-// RFC 2104.
-inline std::string hmac(std::string key, std::string_view text) {
-  constexpr std::size_t kBlockBytes = 64;
-  if (key.size() > kBlockBytes) key = sha256_bytes(key);
-  key.resize(kBlockBytes);
-  const auto masked_key = [&](char mask) {
-    std::string masked = key;
-    for (char& c : masked) c = static_cast<char>(c ^ mask);
-    return masked;
-  };
-  return sha256_bytes(masked_key(0x5c) + sha256_bytes(masked_key(0x36).append(text)));
-}
-
-inline std::string base64(std::string_view bytes) {
-  std::string text;
-  for (std::size_t bit = 0; bit < 8 * bytes.size(); bit += 6) {
-    const auto byte_at = [&](std::size_t i) { return i < bytes.size() ? bytes[i] & 0xff : 0; };
-    text += kBase64Digits[(byte_at(bit / 8) << 8 | byte_at(bit / 8 + 1)) >> (10 - bit % 8) & 63];
-  }
-  return text.append((4 - text.size() % 4) % 4, '=');
-}
-
-}  // namespace scram_detail
-
 // Returns whether `text` is a complete hash. PostgreSQL would take a damaged one for a password.
 [[nodiscard]] inline bool is_scram_hash(std::string_view text) {
   const std::vector<std::string_view> parts = split(text, "$:");
   const auto is_base64 = [](std::string_view part) {
     return part.size() % 4 == 0 &&
-           part.find_first_not_of(scram_detail::kBase64Digits) >= part.find('=');
+           part.find_first_not_of(
+               "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/") >=
+               part.find('=');
   };
   return text.starts_with(kScramPrefix) && parts.size() == 5 &&
          parse_number<std::uint32_t>(parts[1]) &&
@@ -73,18 +41,21 @@ inline std::string base64(std::string_view bytes) {
 
 // Hashes `password`. It does not normalize Unicode (RFC 4013), which leaves ASCII as it is.
 [[nodiscard]] inline std::string scram_hash(const std::string& password, const std::string& salt) {
-  using scram_detail::base64, scram_detail::hmac;
   constexpr int kIterations = 4096;
-  std::string round = hmac(password, salt + std::string("\0\0\0\1", 4));
-  std::string salted_password = round;
-  for (int i = 1; i < kIterations; ++i) {
-    round = hmac(password, round);
-    for (std::size_t k = 0; k < round.size(); ++k)
-      salted_password[k] = static_cast<char>(salted_password[k] ^ round[k]);
-  }
-  return std::string(kScramPrefix) + std::to_string(kIterations) + ":" + base64(salt) + "$" +
-         base64(scram_detail::sha256_bytes(hmac(salted_password, "Client Key"))) + ":" +
-         base64(hmac(salted_password, "Server Key"));
+  std::array<unsigned char, 32> salted_password{};
+  // These fail only if SHA-256 does, and then digest() ends the process.
+  PKCS5_PBKDF2_HMAC(password.data(), static_cast<int>(password.size()),
+                    reinterpret_cast<const unsigned char*>(salt.data()),
+                    static_cast<int>(salt.size()), kIterations, EVP_sha256(),
+                    salted_password.size(), salted_password.data());
+  const auto key = [&](std::string_view name) {
+    std::array<unsigned char, 32> bytes{};
+    HMAC(EVP_sha256(), salted_password.data(), salted_password.size(),
+         reinterpret_cast<const unsigned char*>(name.data()), name.size(), bytes.data(), nullptr);
+    return std::string(bytes.begin(), bytes.end());
+  };
+  return std::string(kScramPrefix) + std::to_string(kIterations) + ":" + to_base64(salt) + "$" +
+         to_base64(digest(EVP_sha256(), key("Client Key"))) + ":" + to_base64(key("Server Key"));
 }
 
 }  // namespace seshat

@@ -146,12 +146,6 @@ class CredentialsLoader {
 
   void load_client_tls() {
     const Config::Client& client = config_.client;
-    if (!tls::kIsAvailable) {
-      config_result_.problems.push_back(make_diagnostic("client.tls_port",
-                                                        std::to_string(client.tls_port),
-                                                        std::string(tls::kNotAvailableMessage)));
-      return;
-    }
     const tls::PemFiles files = {{"client.tls_cert_file", client.tls_cert_file},
                                  {"client.tls_key_file", client.tls_key_file},
                                  {"client.tls_ca_file", client.tls_ca_file}};
@@ -193,21 +187,17 @@ class CredentialsLoader {
   // gRPC's own error messages are vague.
   void load_peer_tls() {
     const Config::PeerTls& tls = config_.peer_tls;
-    std::int64_t expires_at_secs = 0;
-    if (tls::kIsAvailable) {
-      tls::Context context;
-      const tls::PemFiles files = {{"peer_tls.cert_file", tls.cert_file},
-                                   {"peer_tls.key_file", tls.key_file},
-                                   {"peer_tls.ca_file", tls.ca_file}};
-      if (!load_tls_context(context, files, tls::PeerVerification::kRequired)) return;
-      if (const auto signature_error = context.why_not_signed_by_ca()) {
-        return add_path_problem(
-            "peer_tls.cert_file", tls.cert_file,
-            "it was not signed by the authority in " + tls.ca_file + ": " + *signature_error);
-      }
-      expires_at_secs = context.certificate_expires_at_secs();
+    tls::Context context;
+    const tls::PemFiles files = {{"peer_tls.cert_file", tls.cert_file},
+                                 {"peer_tls.key_file", tls.key_file},
+                                 {"peer_tls.ca_file", tls.ca_file}};
+    if (!load_tls_context(context, files, tls::PeerVerification::kRequired)) return;
+    if (const auto signature_error = context.why_not_signed_by_ca()) {
+      return add_path_problem(
+          "peer_tls.cert_file", tls.cert_file,
+          "it was not signed by the authority in " + tls.ca_file + ": " + *signature_error);
     }
-    credentials_.peer_cert_expires_at_secs = expires_at_secs;
+    credentials_.peer_cert_expires_at_secs = context.certificate_expires_at_secs();
     PeerSecurity& peer_security = credentials_.peer_security;
     peer_security.certificate = read_credential_file("peer_tls.cert_file", tls.cert_file);
     peer_security.private_key = read_credential_file("peer_tls.key_file", tls.key_file);
@@ -221,11 +211,6 @@ class CredentialsLoader {
   // with release 1.0 still work.
   void load_cluster_secrets() {
     std::vector<std::string>& secrets = credentials_.peer_security.secrets;
-    if (config_.has_cluster_secret() && !tls::kIsAvailable) {
-      config_result_.problems.push_back(
-          make_diagnostic(config_.cluster.secret.empty() ? "cluster.secret_file" : "cluster.secret",
-                          "", "needs TLS, but " + std::string(tls::kNotAvailableMessage)));
-    }
     for (const std::string_view secret : split(config_.cluster.secret, " "))
       secrets.emplace_back(secret);
     const std::string& path = config_.cluster.secret_file;

@@ -12,7 +12,7 @@
 // makes each guess expensive, but only a random secret is safe. The salt is fixed, because new
 // nodes share nothing else. All constants here are part of the peer protocol.
 //
-// Threads: any. Needs: OpenSSL 1.1.1 or newer, if SESHAT_WITH_TLS is defined.
+// Threads: any. Needs: OpenSSL 1.1.1 or newer.
 #ifndef SESHAT_TLS_SECRET_KEYS_HPP
 #define SESHAT_TLS_SECRET_KEYS_HPP
 
@@ -25,13 +25,11 @@
 #include <string>
 #include <string_view>
 
-#ifdef SESHAT_WITH_TLS
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
 #include <openssl/pem.h>
 #include <openssl/rand.h>
 #include <openssl/x509v3.h>
-#endif
 
 namespace seshat::tls {
 
@@ -40,7 +38,7 @@ struct SecretKeys {
   // The name in `certificate`. No real host has it (RFC 2606).
   static constexpr const char* kHostName = "seshat-secret.invalid";
 
-  // Takes 32 MB of memory, and about 0.1 s. Returns nullopt if OpenSSL fails or is missing.
+  // Takes 32 MB of memory, and about 0.1 s. Returns nullopt if OpenSSL fails.
   [[nodiscard]] static std::optional<SecretKeys> derive(std::string_view secret);
 
   // Returns a proof that the owner of a certificate knows the secret: an HMAC of its public key.
@@ -57,8 +55,6 @@ struct SecretKeys {
 // =================================================================================================
 // Bodies
 // =================================================================================================
-
-#ifdef SESHAT_WITH_TLS
 
 namespace secret_keys_detail {
 
@@ -167,13 +163,6 @@ inline std::string SecretKeys::proof_for(std::string_view pem_certificate) const
     return {};
   return {proof.begin(), proof.end()};
 }
-
-#else
-
-inline std::optional<SecretKeys> SecretKeys::derive(std::string_view) { return std::nullopt; }
-inline std::string SecretKeys::proof_for(std::string_view) const { return {}; }
-
-#endif
 
 }  // namespace seshat::tls
 

@@ -3,8 +3,6 @@
 
 #include "support/catch.hpp"
 
-#ifdef SESHAT_WITH_TLS
-
 namespace seshat::authentication_test {
 namespace {
 
@@ -66,5 +64,3 @@ TEST_CASE("every release derives the same keys from a secret", "[peer]") {
 
 }  // namespace
 }  // namespace seshat::authentication_test
-
-#endif
