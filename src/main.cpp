@@ -31,7 +31,6 @@
 #include "seshat/cli.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
-#include "seshat/config/live_settings.hpp"
 #include "seshat/peer/grpc_log.hpp"
 #include "seshat/server.hpp"
 #include "seshat/sql/postgres/settings_check.hpp"
@@ -110,7 +109,6 @@ int serve(const seshat::Settings& settings, const seshat::SettingsLoader& reload
   queue.install_crash_flush_handler();
   seshat::make_stderr_nonblocking();
   const seshat::Logger logger(loaded.config.log.level, loaded.config.log.format, queue.sink());
-  logger.set_levels(seshat::log_levels(loaded.config));
   logger.enable_rate_limit();
   if (seshat::systemd::is_stderr_journal()) logger.enable_priority_prefix();
   for (const seshat::ConfigDiagnostic& warning : loaded.warnings) logger.warn(warning.text());

@@ -323,12 +323,8 @@ class SettingsReader {
       result_.setting_locations.emplace(path, profile_location);
     }
     replace_old_values();
-    std::vector<RuleViolation> violations =
-        derive_memory_settings(result_.config, explicit_setting_paths_);
-    if (!is_config_file_unusable_) {
-      report_rule_violations(std::move(violations));
+    if (!is_config_file_unusable_)
       report_rule_violations(find_rule_violations(result_.config, explicit_setting_paths_));
-    }
     if (result_.problems.empty()) {
       result_.config.admin.has_explicit_http_addr =
           explicit_setting_paths_.contains("admin.http_addr") ||
@@ -643,6 +639,12 @@ class SettingsReader {
   // is invalid.
   void assign_setting(const SettingDefinition& setting, const SettingLocation& location,
                       const Value& value) {
+    if (is_old_value(setting, value) && setting.set == nullptr && !setting.help_text.empty()) {
+      result_.warnings.push_back(
+          {location.source, location.line, std::string(setting.path), format_value(value),
+           "was removed in 2.0, and is ignored: " + std::string(setting.help_text)});
+      return;
+    }
     if (is_old_value(setting, value)) {
       old_values_[setting.path] = {std::get<std::string>(value), location};
       if (setting.set != nullptr) setting.set(result_.config, setting.get(Config{}));

@@ -4,7 +4,7 @@
   scripts/bench scale --quick                1 short round; also QUICK=1
   scripts/bench scale --only keys,clients    some of: keys values clients nodes costs
   scripts/bench scale --rounds 5 --seconds 8 --warm-up 1
-  scripts/bench scale --only keys --block-cache-mb 2048
+  scripts/bench scale --only keys --memory-mb 8192
   scripts/bench scale --only clients --points "50$|idle$" --rounds 7      points whose names match
 
 This measures only Seshat, on this machine. Each series changes one thing and keeps everything else. All
@@ -106,7 +106,7 @@ def arguments(parser):
     parser.add_argument("--rounds", type=int)
     parser.add_argument("--seconds", type=float, help="of each measurement")
     parser.add_argument("--warm-up", type=float, help="seconds before each measurement")
-    parser.add_argument("--block-cache-mb", type=int, default=256, help="of each node")
+    parser.add_argument("--memory-mb", type=int, default=1400, help="of each node")
     settings = parser.parse_args()
     defaults = {"rounds": 3, "seconds": 2.0, "warm_up": 0.5}
     if settings.quick:
@@ -132,7 +132,7 @@ class Cluster(peers.Seshat):
         self.title = f"{nodes} nodes"
         self.nodes = nodes
         self.flags = [f"--limits.max_concurrent_client_connections={IDLE_CLIENTS + 1000}"]
-        self.flags.append(f"--storage.block_cache_mb={settings.block_cache_mb}")
+        self.flags.append(f"--storage.memory_mb={settings.memory_mb}")
         if threads:
             self.flags.append(f"--node.threads={threads}")
 

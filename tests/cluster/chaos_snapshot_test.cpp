@@ -14,7 +14,7 @@ std::map<std::string, std::string> tiny_logs() {
   return {{"raft.snapshot_interval_entries", "50"},
           {"raft.snapshot_interval_bytes", "1000000"},
           {"raft.max_log_size_bytes", "1000000"},
-          {"storage.block_cache_mb", "32"}};
+          {"storage.memory_mb", "256"}};
 }
 
 // More than the leader keeps of its log, in memory or on disk.

@@ -162,7 +162,7 @@ TEST_CASE("a leader that was paused for longer than its lease returns no old val
 
 // Both keys of a pair are always written together, so a read of both must return equal values.
 TEST_CASE("MGET sees all keys at one moment, on every node") {
-  Cluster cluster({.settings = {{"storage.row_cache_mb", "0"}, {"storage.block_cache_mb", "1"}}});
+  Cluster cluster({.settings = {{"storage.memory_mb", "96"}}});
   const int leader = cluster.leader();
   constexpr int kPairs = 8'000;
   constexpr int kAtOnce = 64;

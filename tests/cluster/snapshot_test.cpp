@@ -2,7 +2,7 @@
 //
 // The tests are small by default. With FULL_SIZE=1, they use the sizes that Seshat is specified for:
 //   TMPDIR=/dev/shm FULL_SIZE=1 make cluster-test TEST='[snapshot]'
-// RUN_SECONDS=600 extends the first test, and BLOCK_CACHE_MB=256 gives it the default cache.
+// RUN_SECONDS=600 extends the first test, and MEMORY_MB=2048 gives it larger caches.
 #include <algorithm>
 #include <filesystem>
 #include <map>
@@ -165,8 +165,8 @@ TEST_CASE("logs and memory stay bounded in a long run, and no snapshot is sent",
   std::map<std::string, std::string> settings = sized_logs();
   settings["raft.snapshot_interval_entries"] = std::to_string(window);
   // A small cache, which is full early. Otherwise, its growth would look like a leak.
-  const std::uint64_t block_cache_mb = variable_or("BLOCK_CACHE_MB", 32);
-  settings["storage.block_cache_mb"] = std::to_string(block_cache_mb);
+  const std::uint64_t memory_mb = variable_or("MEMORY_MB", 256);
+  settings["storage.memory_mb"] = std::to_string(memory_mb);
   Cluster cluster({.settings = settings});
   const int leader = cluster.leader();
   REQUIRE(cluster.settled());
@@ -203,8 +203,7 @@ TEST_CASE("logs and memory stay bounded in a long run, and no snapshot is sent",
     CHECK(most.log_disk_bytes < sized<std::uint64_t>(2'000'000, 100'000'000));
     // The part of the log that is kept in memory, and data on the way to disks and nodes.
     CHECK(most.log_memory_bytes < 16'000'000 + 24'000'000);
-    // The write buffers, the block cache with the overhead of the allocator, and everything else.
-    CHECK(most.anonymous_mb < 96 + static_cast<double>(block_cache_mb) * 4 / 3 + 100);
+    CHECK(most.anonymous_mb < static_cast<double>(memory_mb));
     CHECK(store_number(cluster, node, "store_snapshots_built") == 0);
     CHECK(store_number(cluster, node, "store_snapshots_received") == 0);
     CHECK(store_number(cluster, node, "store_snapshots_installed") == 0);

@@ -346,7 +346,7 @@ TEST_CASE("under load for SOAK_SECONDS, memory, files, threads and latency stay 
   // A small cache is full before the warm-up ends. A cache of 256 MB would grow all the time, which
   // looks like a leak.
   Cluster cluster({.started = false,
-                   .settings = {{"storage.block_cache_mb", "16"},
+                   .settings = {{"storage.memory_mb", "128"},
                                 {"cluster.shards", std::to_string(kShards)},
                                 {"client.mode", "\"standalone\""},
                                 {"sql.enabled", "true"}}});

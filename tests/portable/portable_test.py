@@ -123,7 +123,7 @@ def compact(leader):
 def test_cluster(folder, first, other, cleanup):
     flags = ["--raft.snapshot_interval_entries=50", "--raft.snapshot_interval_bytes=1000000",
              "--raft.max_log_size_bytes=1000000", "--raft.election_timeout_min_ms=3000",
-             "--raft.election_timeout_max_ms=6000", "--limits.max_memory_per_raft_log_mb=4",
+             "--raft.election_timeout_max_ms=6000", "--storage.memory_mb=64",
              "--limits.max_request_size_bytes=1000000"]
     nodes = one, two, three = [Node(folder, number, *flags) for number in (1, 2, 3)]
     for node in nodes:

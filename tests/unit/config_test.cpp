@@ -522,8 +522,7 @@ TEST_CASE("an unknown key is refused, with the one that was probably meant") {
         "seshat.toml:2: raft.request_timeout_secs: unknown key; did you mean "
         "limits.request_timeout_secs?\n");
   CHECK(refusal("[log]\ncolour = true\n") ==
-        "seshat.toml:2: log.colour: unknown key; known are level, format, "
-        "server_level, node_level, cluster_level, peer_level\n");
+        "seshat.toml:2: log.colour: unknown key; known are level, format\n");
   CHECK(refusal("client_addr = \"h:1\"\n") ==
         "seshat.toml:1: client_addr: must be in a section; did you mean node.client_addr?\n");
   CHECK(refusal("colour = 1\n") ==
@@ -567,10 +566,10 @@ TEST_CASE("text that is no value of its key is refused by variable or flag") {
 }
 
 TEST_CASE("all problems are told at once, those of the file from top to bottom") {
-  const ConfigLoadResult line = load("[storage]\nblock_cache_mb = 0\n[log]\nlevel = \"loud\"\n",
+  const ConfigLoadResult line = load("[storage]\nmemory_mb = 0\n[log]\nlevel = \"loud\"\n",
                                      {"--id=0"}, {{"SESHAT_LIMITS_MAX_KEY_SIZE_BYTES", "0"}});
   CHECK(lines_of(line.problems) ==
-        "seshat.toml:2: storage.block_cache_mb = 0: must be an integer from 1 to 1048576 (MB)\n"
+        "seshat.toml:2: storage.memory_mb = 0: must be an integer from 64 to 1048576 (MB)\n"
         "seshat.toml:4: log.level = \"loud\": must be \"debug\" or \"info\" or \"warn\" or "
         "\"error\"\n"
         "SESHAT_LIMITS_MAX_KEY_SIZE_BYTES: limits.max_key_size_bytes = 0: must be an integer from "
@@ -1170,49 +1169,15 @@ TEST_CASE(
                  ContainsSubstring("set storage.memory_mb to 1525 or more (1024 here)"));
 }
 
-TEST_CASE("shares of storage.memory_mb that nobody set follow from it") {
-  const auto config = seshat::load_config({"--storage.memory_mb=1024"}, {}).config;
-  CHECK(config.storage.row_cache_mb == 248);
-  CHECK(config.storage.block_cache_mb == 186);
-  CHECK(config.limits.max_memory_per_raft_log_mb == 124);
-  const auto large = seshat::load_config({"--storage.memory_mb=16384"}, {}).config;
-  CHECK(large.storage.row_cache_mb == 4088);
-  CHECK(large.storage.block_cache_mb == 3066);
-  CHECK(large.limits.max_memory_per_raft_log_mb == 512);
-}
-
-TEST_CASE("the row cache takes what others leave; more than fits is refused, with the sum") {
-  const auto squeezed =
-      seshat::load_config({"--storage.memory_mb=1024", "--storage.block_cache_mb=500"}, {});
-  REQUIRE(squeezed.action == Action::kRun);
-  CHECK(squeezed.config.storage.row_cache_mb < 248);
-  const auto refused =
-      seshat::load_config({"--storage.memory_mb=1024", "--storage.row_cache_mb=900"}, {});
-  REQUIRE(refused.problems.size() == 1);
-  CHECK_THAT(refused.problems[0].text(),
-             ContainsSubstring("storage.memory_mb = 1024: must be at least") &&
-                 ContainsSubstring("storage.row_cache_mb = 900"));
-}
-
-TEST_CASE("the block cache makes room for a large row cache") {
-  const auto line =
-      seshat::load_config({"--storage.memory_mb=16384", "--storage.row_cache_mb=13000"}, {});
-  REQUIRE(line.action == Action::kRun);
-  CHECK(line.config.storage.block_cache_mb == 256);
-}
-
-TEST_CASE("shares that an older configuration sets are lowered where they do not fit") {
-  seshat::Config config;
-  config.storage.memory_mb = 512;
-  config.storage.block_cache_mb = 256;
-  config.limits.max_memory_per_raft_log_mb = 512;
-  const seshat::config::ExplicitSettingPaths given = {"storage.block_cache_mb",
-                                                      "limits.max_memory_per_raft_log_mb"};
-  const auto lowered = seshat::config::derive_memory_settings(config, given);
-  REQUIRE(lowered.size() == 2);
-  CHECK_THAT(lowered[1].description, ContainsSubstring("60 MB are used"));
-  CHECK(config.limits.max_memory_per_raft_log_mb == 60);
-  CHECK(seshat::config::find_rule_violations(config, given).empty());
+TEST_CASE("a removed setting causes a warning, in a file, a flag and the environment") {
+  const ConfigLoadResult old = load("[storage]\nrow_cache_mb = 900\n", {"--log.peer_level=debug"},
+                                    {{"SESHAT_STORAGE_BLOCK_CACHE_MB", "5"}});
+  CHECK(old.action == Action::kRun);
+  CHECK_THAT(lines_of(old.warnings),
+             ContainsSubstring("seshat.toml:2: storage.row_cache_mb = 900: was removed in 2.0, and "
+                               "is ignored: this size is a share of storage.memory_mb") &&
+                 ContainsSubstring("storage.block_cache_mb = 5: was removed") &&
+                 ContainsSubstring("ignored: use log.level"));
 }
 
 // ---- seshat.toml.example ---------------------------------------------------------------------

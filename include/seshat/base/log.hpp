@@ -10,7 +10,7 @@
 //          "file":"seshat/node.hpp","line":42,"message":"became leader","node":1,"group":1,
 //          "term":5}   (one line, wrapped here)
 //
-// Each LogComponent has its own level, which can change at any time. After enable_rate_limit(), at
+// The level can change at any time. After enable_rate_limit(), at
 // most kMaxRepeatsPerSecond lines with the same message are written per second. A summary reports
 // how many were suppressed:
 //
@@ -56,7 +56,6 @@ enum class LogFormat : std::uint8_t { kText, kJson };
 enum class LogComponent : std::uint8_t { kServer, kNode, kCluster, kPeer };
 inline constexpr std::array<std::string_view, 4> kLogComponentNames = {"server", "node", "cluster",
                                                                        "peer"};
-using LogLevels = std::array<LogLevel, kLogComponentNames.size()>;  // indexed by LogComponent
 
 // One `key=value` pair of a log line. The strings are not copied, so they must outlive the logging
 // call. Keys are written in snake_case and appear only once per line.
@@ -108,7 +107,7 @@ using LogSink = std::function<void(std::string_view line)>;
 // Writes `line` to stderr, ignoring errors. This is the default LogSink.
 void write_to_stderr(std::string_view line);
 
-// Formats log lines and passes them to a sink. Copies are cheap, and share their log levels.
+// Formats log lines and passes them to a sink. Copies are cheap, and share their level.
 class Logger {
  public:
   // The limit for log lines with the same message; see enable_rate_limit().
@@ -130,17 +129,9 @@ class Logger {
     return logger;
   }
 
-  // Sets the log level of all components. This affects every copy of this logger, including those
-  // made by with_fields() and for_component().
+  // Sets the level of every copy of this logger, including those made by with_fields() and for_component().
   void set_level(LogLevel level) const {
-    LogLevels levels;
-    levels.fill(level);
-    set_levels(levels);
-  }
-  void set_levels(const LogLevels& levels) const {
-    for (std::size_t i = 0; i < levels.size(); ++i) {
-      shared_state_->levels.at(i).store(levels.at(i), std::memory_order_relaxed);
-    }
+    shared_state_->level.store(level, std::memory_order_relaxed);
   }
 
   // Limits each message to kMaxRepeatsPerSecond lines per second. Lines count as repeats even if
@@ -156,8 +147,7 @@ class Logger {
   // Returns whether lines of `level` are logged. Check this before computing a value that only the
   // log needs.
   [[nodiscard]] bool is_enabled(LogLevel level) const {
-    return level >= shared_state_->levels[static_cast<std::size_t>(component_)].load(
-                        std::memory_order_relaxed);
+    return level >= shared_state_->level.load(std::memory_order_relaxed);
   }
 
   void log(LogLevel level, std::string_view message, LogFields fields = {},
@@ -191,9 +181,9 @@ class Logger {
     LogLevel level = LogLevel::kInfo;
     LogComponent component = LogComponent::kServer;
   };
-  // The log levels and rate-limit counters that all copies of a Logger share.
+  // The level and the rate-limit counters that all copies of a Logger share.
   struct SharedState {
-    std::array<std::atomic<LogLevel>, kLogComponentNames.size()> levels{};
+    std::atomic<LogLevel> level{};
     std::atomic<bool> is_rate_limit_enabled = false;
     std::atomic<bool> has_priority_prefix = false;
     std::mutex mutex;                 // guards the members below

@@ -134,7 +134,6 @@ inline constexpr Choices<2> kPipelineOrders = {"per_shard", "strict"};
 inline constexpr Choices<3> kTlsClientAuthModes = {"no", "optional", "yes"};
 inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
-inline constexpr Choices<5> kComponentLogLevels = {"default", "debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
 // Returns the section that contains a field, for example config.raft for &Config::Raft::lease_ms.
@@ -426,14 +425,6 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_setting<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
                                                     SettingType::kChoice, "--log-level"),
     define_setting<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),
-    define_setting<&Config::Log::server_level, kComponentLogLevels>(
-        "log.server_level", "the level for clients and settings"),
-    define_setting<&Config::Log::node_level, kComponentLogLevels>(
-        "log.node_level", "the level for leaders and the disk"),
-    define_setting<&Config::Log::cluster_level, kComponentLogLevels>(
-        "log.cluster_level", "the level for members and snapshots"),
-    define_setting<&Config::Log::peer_level, kComponentLogLevels>(
-        "log.peer_level", "the level for connections of nodes"),
     define_integer<&Config::Trace::one_in>("trace.one_in", 0, 1'000'000'000, "requests",
                                            "trace one of this many requests; 0: none"),
     define_integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxDurationMs, "ms",
@@ -465,9 +456,6 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Limits::min_free_disk_mb>(
         "limits.min_free_disk_mb", 0, kMebi, "MB",
         "with less free disk space, refuse writes that add data"),
-    define_integer<&Config::Limits::max_memory_per_raft_log_mb>(
-        "limits.max_memory_per_raft_log_mb", 1, kMebi, "MB",
-        "memory for log entries; shards share it"),
     define_integer<&Config::Limits::request_timeout_secs>("limits.request_timeout_secs", 1, 3600,
                                                           "s", "a request fails after this time"),
     define_integer<&Config::Limits::raft_rpc_timeout_secs>(
@@ -476,10 +464,6 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Storage::memory_mb>(
         "storage.memory_mb", static_cast<std::int64_t>(kMinMemoryMb),
         static_cast<std::int64_t>(kMaxMemoryMb), "MB", "memory for the whole process"),
-    define_integer<&Config::Storage::row_cache_mb>("storage.row_cache_mb", 0, kMebi, "MB",
-                                                   "memory for recently used rows"),
-    define_integer<&Config::Storage::block_cache_mb>("storage.block_cache_mb", 1, kMebi, "MB",
-                                                     "memory for blocks read from disk"),
 });
 
 // ---------------------------------------------------------------------------------------------

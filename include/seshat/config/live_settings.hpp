@@ -43,10 +43,6 @@ struct LiveSetting {
 inline constexpr auto kLiveSettings = std::to_array<LiveSetting>({
     {"client-output-buffer-limit", "limits.client_output_buffer_limit"},
     {"latency-monitor-threshold", "client.latency_monitor_threshold_ms"},
-    {"log-cluster-level", "log.cluster_level"},
-    {"log-node-level", "log.node_level"},
-    {"log-peer-level", "log.peer_level"},
-    {"log-server-level", "log.server_level"},
     {"loglevel", "log.level"},
     {"max-key-size", "limits.max_key_size_bytes"},
     {"max-memory-per-write-mb", "limits.max_memory_per_write_mb"},
@@ -173,16 +169,6 @@ inline std::uint64_t raise_limit_to_fit_request(const Config& config, std::uint6
                             config::format_value(definition.get(live_config)));
   }
   return settings;
-}
-
-// Returns the effective log level of each component.
-[[nodiscard]] inline LogLevels log_levels(const Config& config) {
-  const auto effective_level = [&](Config::ComponentLogLevel level) {
-    if (level == Config::ComponentLogLevel::kDefault) return config.log.level;
-    return static_cast<LogLevel>(static_cast<int>(level) - 1);  // skips ComponentLogLevel::kDefault
-  };
-  return {effective_level(config.log.server_level), effective_level(config.log.node_level),
-          effective_level(config.log.cluster_level), effective_level(config.log.peer_level)};
 }
 
 // Returns Redis' error message for a CONFIG SET that failed because of the setting `name`.

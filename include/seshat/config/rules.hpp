@@ -3,7 +3,6 @@
 //
 //   find_rule_violations()     returns all violated rules, as errors and warnings
 //   apply_profile()            applies the settings of node.profile
-//   derive_memory_settings()   derives the sizes of caches and logs from storage.memory_mb
 //   fill_derived_settings()    derives the advertised addresses from other settings
 //
 // A configuration without errors is safe to run. For example, a leader's lease ends before its
@@ -105,13 +104,6 @@ namespace detail {
 [[nodiscard]] inline Value profile_setting_value(const ProfileSetting& setting) {
   if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
   return std::string(setting.choice);
-}
-
-// Returns how much of storage.memory_mb is assigned to uses other than the row cache.
-[[nodiscard]] inline std::uint64_t memory_without_row_cache_mb(const Config& config) {
-  const MemoryBudget budget = memory_budget(config.storage.memory_mb);
-  return budget.program_mb + budget.write_buffers_mb + budget.write_behind_mb + budget.clients_mb +
-         config.storage.block_cache_mb + config.limits.max_memory_per_raft_log_mb;
 }
 
 // Collects violated rules. Each check_ function covers one subject.
@@ -230,20 +222,6 @@ class ConfigValidator {
                   "is more than the memory of this machine or control group, " +
                       std::to_string(machine_memory_mb) + " MB");
     }
-    const std::uint64_t needed_mb = memory_without_row_cache_mb(config_) + storage.row_cache_mb;
-    if (needed_mb <= storage.memory_mb) return;
-    std::string memory_settings_text;
-    std::string related_setting_path;
-    for (const char* setting_path :
-         {"storage.row_cache_mb", "storage.block_cache_mb", "limits.max_memory_per_raft_log_mb"}) {
-      memory_settings_text += std::string(setting_path) + " = " +
-                              format_value(find_setting(setting_path)->get(config_)) + ", ";
-      if (explicit_setting_paths_.contains(setting_path)) related_setting_path = setting_path;
-    }
-    add_error(memory_setting, related_setting_path,
-              "must be at least " + std::to_string(needed_mb) +
-                  " for everything in it: " + memory_settings_text +
-                  "and fixed parts of the node. Lower one of these, or raise this one");
   }
 
   void check_request_fits_memory() {
@@ -629,62 +607,6 @@ inline std::vector<std::string_view> apply_profile(
     config.limits.is_request_limit_derived = true;
   }
   return changed_paths;
-}
-
-// Derives the sizes of the caches and the in-memory Raft log from storage.memory_mb. Explicitly
-// configured sizes are normally kept. They are lowered only if they do not fit and the user has not
-// set storage.memory_mb. Returns a warning for each lowered size.
-[[nodiscard]] inline std::vector<RuleViolation> derive_memory_settings(
-    Config& config, const ExplicitSettingPaths& explicit_setting_paths) {
-  const std::uint64_t memory_mb = std::max(config.storage.memory_mb, kMinMemoryMb);
-  const MemoryBudget budget = memory_budget(memory_mb);
-  // A memory setting that defaults to a share of storage.memory_mb.
-  struct MemorySetting {
-    std::string_view setting_path;
-    std::uint64_t& value_mb;
-    std::uint64_t default_mb;
-  };
-  const MemorySetting block_cache{"storage.block_cache_mb", config.storage.block_cache_mb,
-                                  budget.block_cache_mb};
-  const MemorySetting raft_log{"limits.max_memory_per_raft_log_mb",
-                               config.limits.max_memory_per_raft_log_mb, budget.raft_log_mb};
-  const MemorySetting row_cache{"storage.row_cache_mb", config.storage.row_cache_mb,
-                                budget.row_cache_mb};
-  for (const MemorySetting& setting : {block_cache, raft_log}) {
-    if (!explicit_setting_paths.contains(setting.setting_path))
-      setting.value_mb = setting.default_mb;
-  }
-  // If the row cache is set above its default size, shrink the block cache, but not below 256 MB.
-  if (!explicit_setting_paths.contains(block_cache.setting_path) &&
-      explicit_setting_paths.contains(row_cache.setting_path)) {
-    const std::uint64_t row_cache_excess_mb =
-        row_cache.value_mb - std::min(row_cache.value_mb, row_cache.default_mb);
-    const std::uint64_t block_cache_spare_mb =
-        block_cache.value_mb - std::min<std::uint64_t>(block_cache.value_mb, 256);
-    block_cache.value_mb -= std::min(row_cache_excess_mb, block_cache_spare_mb);
-  }
-  if (!explicit_setting_paths.contains(row_cache.setting_path)) {
-    const std::uint64_t non_row_cache_mb = detail::memory_without_row_cache_mb(config);
-    row_cache.value_mb =
-        std::min(budget.row_cache_mb, memory_mb - std::min(memory_mb, non_row_cache_mb));
-  }
-  std::vector<RuleViolation> warnings;
-  const bool fits_in_memory =
-      detail::memory_without_row_cache_mb(config) + row_cache.value_mb <= memory_mb;
-  if (fits_in_memory || explicit_setting_paths.contains("storage.memory_mb")) return warnings;
-  for (const MemorySetting& setting : {row_cache, block_cache, raft_log}) {
-    const std::uint64_t configured_mb = setting.value_mb;
-    setting.value_mb = explicit_setting_paths.contains(setting.setting_path)
-                           ? std::min(configured_mb, setting.default_mb)
-                           : setting.default_mb;
-    if (setting.value_mb >= configured_mb) continue;
-    warnings.push_back({RuleViolation::Severity::kWarning, std::string(setting.setting_path), "",
-                        std::to_string(configured_mb),
-                        "does not fit into the memory of this node, " + std::to_string(memory_mb) +
-                            " MB: " + std::to_string(setting.value_mb) +
-                            " MB are used. Set storage.memory_mb to give the node more"});
-  }
-  return warnings;
 }
 
 // Returns all rules that `config` violates. Each single value must have passed validation_error().

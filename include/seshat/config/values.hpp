@@ -45,8 +45,6 @@ struct Config {
   enum class PipelineOrder : std::uint8_t { kPerShard, kStrict };
   enum class TlsClientAuthMode : std::uint8_t { kNo, kOptional, kYes };
   enum class SqlTlsMode : std::uint8_t { kNo, kOptional, kRequired };
-  // The log level of one component. kDefault means that the setting log.level applies.
-  enum class ComponentLogLevel : std::uint8_t { kDefault, kDebug, kInfo, kWarn, kError };
 
   struct Member {
     std::uint64_t id = 0;
@@ -187,11 +185,6 @@ struct Config {
   struct Log {
     LogLevel level = LogLevel::kInfo;
     LogFormat format = LogFormat::kText;
-    // The log levels of individual components. A component set to kDefault uses `level` above.
-    ComponentLogLevel server_level = ComponentLogLevel::kDefault;
-    ComponentLogLevel node_level = ComponentLogLevel::kDefault;
-    ComponentLogLevel cluster_level = ComponentLogLevel::kDefault;
-    ComponentLogLevel peer_level = ComponentLogLevel::kDefault;
     friend bool operator==(const Log&, const Log&) = default;
   } log;
 
@@ -214,18 +207,13 @@ struct Config {
     std::string maxmemory_clients;  // memory for all clients; empty: 1/8 of storage.memory_mb
     std::string client_output_buffer_limit = "normal 256mb 0 0 pubsub 32mb 8mb 60";
     std::uint64_t min_free_disk_mb = 512;
-    std::uint64_t max_memory_per_raft_log_mb = memory_budget(default_memory_mb()).raft_log_mb;
     std::uint64_t request_timeout_secs = 30;
     std::uint64_t raft_rpc_timeout_secs = 5;
     friend bool operator==(const Limits&, const Limits&) = default;
   } limits;
 
   struct Storage {
-    // Memory for the whole process. The default sizes of the caches and the in-memory Raft log are
-    // derived from this value.
-    std::uint64_t memory_mb = default_memory_mb();
-    std::uint64_t row_cache_mb = memory_budget(memory_mb).row_cache_mb;
-    std::uint64_t block_cache_mb = memory_budget(memory_mb).block_cache_mb;
+    std::uint64_t memory_mb = default_memory_mb();  // memory_budget.hpp divides it
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
 

@@ -56,7 +56,7 @@ inline raft::Config make_raft_config(const Config& config) {
   raft_config.election_timeout_max_ms = config.raft.election_timeout_max_ms;
   raft_config.vote_withhold_ms = config.raft.vote_withhold_ms;
   raft_config.lease_ms = config.raft.lease_ms;
-  raft_config.max_log_memory_size_bytes = config.limits.max_memory_per_raft_log_mb << 20;
+  raft_config.max_log_memory_size_bytes = memory_budget(config.storage.memory_mb).raft_log_mb << 20;
   // Keep few applied entries in memory if there is no peer port, since no follower can need them.
   if (!config.listens_for_peers()) raft_config.applied_tail_size_bytes = 1 << 20;
   return raft_config;

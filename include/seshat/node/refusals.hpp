@@ -65,7 +65,7 @@ inline std::string error_text(const RefusalContext& context, std::optional<Slot>
     case Refusal::kLogFull:
       return format_error(ErrorCode::kBusy,
                           "the Raft log is full, because the disk or other nodes are too slow "
-                          "(limits.max_memory_per_raft_log_mb); nothing was done");
+                          "for storage.memory_mb; nothing was done");
     case Refusal::kDiskFailed:
       return "ERR storage failure";
     case Refusal::kBusy:

@@ -788,7 +788,7 @@ inline void RedisServer::reload_config() {
     const std::size_t change_count = reload_result.changed_settings.size() +
                                      apply_credentials(std::move(reloaded_settings.credentials));
     logger_.info("the configuration was reloaded", {{"changes", std::uint64_t{change_count}}});
-    logger_.set_levels(log_levels(live_config_));
+    logger_.set_level(live_config_.log.level);
   })();
   systemd::notify_ready();
 }
@@ -820,7 +820,7 @@ inline std::optional<std::string> RedisServer::change_settings(
   live_config_ = std::move(new_config);
   ignored_settings_ = std::move(new_ignored_settings);
   apply_live_settings();
-  logger_.set_levels(log_levels(live_config_));
+  logger_.set_level(live_config_.log.level);
   return std::nullopt;
 }
 

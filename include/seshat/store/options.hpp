@@ -344,9 +344,9 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.origin = origin_from_settings(make_bootstrap_settings(config));
   options.initial_shard_count = make_bootstrap_settings(config).shards;
   options.memory_limit_bytes = config.storage.memory_mb << 20;
-  options.row_cache_size_bytes = config.storage.row_cache_mb << 20;
-  options.block_cache_size_bytes = config.storage.block_cache_mb << 20;
   const MemoryBudget budget = memory_budget(config.storage.memory_mb);
+  options.row_cache_size_bytes = budget.row_cache_mb << 20;
+  options.block_cache_size_bytes = budget.block_cache_mb << 20;
   options.memtable_size_bytes = (budget.write_buffers_mb << 20) / 3 * 2;
   options.max_memtable_size_bytes = (budget.max_write_buffers_mb << 20) / 3 * 2;
   options.write_behind_size_bytes = budget.write_behind_mb << 20;

@@ -146,16 +146,12 @@ TEST_CASE("a logger writes its level and what is above") {
   }
 }
 
-TEST_CASE("JSON names the part and the thread, and each part has its own level") {
+TEST_CASE("JSON names the part and the thread, and all copies share one level") {
   Lines lines;
   const Logger log = lines.logger(LogLevel::kWarn, LogFormat::kJson);
   const Logger peer = log.for_component(LogComponent::kPeer);
-  LogLevels levels;
-  levels.fill(LogLevel::kWarn);
-  levels.at(static_cast<std::size_t>(LogComponent::kPeer)) = LogLevel::kDebug;
-  log.set_levels(levels);
-  log.info("no");
-  log.for_component(LogComponent::kNode).info("no");
+  peer.debug("no");
+  log.set_level(LogLevel::kDebug);
   const std::string line = std::to_string(__LINE__ + 3);
   std::thread([&] {
     name_this_thread("seshat-peers");
