@@ -14,7 +14,7 @@
 #include <vector>
 
 #include "seshat/base/calendar.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/config.hpp"
 #include "seshat/sql/postgres/archived_wal.hpp"
 
@@ -92,15 +92,15 @@ inline void check_wal_history(const std::string& history_dir,
 
 // Runs `seshat archive`, and returns the exit code. `arguments` is either the archive directory or
 // node flags that set sql.archive_dir.
-[[nodiscard]] inline int run_archive(Arguments arguments, const Environment& environment,
-                                     std::ostream& out, std::ostream& err) {
+[[nodiscard]] inline int run_archive(const Options& options, std::ostream& out, std::ostream& err) {
+  Arguments arguments = options.node_arguments;
   const auto report_error = [&](const std::string& message, int exit_code) {
     err << "seshat archive: " << message << "\n";
     return exit_code;
   };
   if (!arguments.empty() && !arguments[0].starts_with('-'))
     arguments.insert(arguments.begin(), "--sql.archive_dir");
-  const ConfigLoadResult config_result = load_config(arguments, environment);
+  const ConfigLoadResult config_result = load_config(arguments, options.environment);
   const std::string& directory = config_result.config.sql.archive_dir;
   if (!config_result.problems.empty())
     return report_error(config_result.problems.front().text(), kBadUsage);

@@ -37,8 +37,8 @@
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/cli/client.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/cli/sql_backup.hpp"
-#include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/resp.hpp"
 
@@ -318,8 +318,8 @@ inline CommandOutcome make_backup(const Options& options, const std::string& loc
 inline int report_backup_result(const Options& options, const CommandOutcome& outcome,
                                 const BackupSummary& summary, std::ostream& out,
                                 std::ostream& err) {
-  const bool is_backup_on_stdout =
-      options.subcommand->is_backup && !options.should_verify && options.positional_argument == "-";
+  const bool is_backup_on_stdout = options.subcommand->name == "backup" && !options.should_verify &&
+                                   options.positional_argument == "-";
   std::ostream& report_stream = is_backup_on_stdout ? err : out;
   if (outcome.exit_code != kDone) return report_failure(options, outcome, report_stream, err);
   report_stream << format_backup_summary(summary, options.prints_json) << std::flush;

@@ -53,7 +53,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/keys.hpp"
@@ -62,14 +62,6 @@
 #include "seshat/tls.hpp"
 
 namespace seshat::cli {
-
-struct ServerUrl {
-  HostPort address = {};
-  bool uses_tls = false;
-  std::string user = {};  // empty: the default user
-  std::string password = {};
-  std::optional<std::uint16_t> database = {};  // nullopt: all databases
-};
 
 namespace detail {
 
@@ -372,66 +364,6 @@ class Client {
   bool has_server_replied_ = false;
 };
 
-// The parsed arguments and flags of a subcommand.
-struct Options {
-  const Subcommand* subcommand = nullptr;
-  std::string positional_argument;  // for example, a node id or a file name
-  // The words of the Redis command for `seshat trace`, or of the action for `seshat sql`.
-  std::vector<std::string> command_words;
-  HostPort address = {"127.0.0.1", 6379};
-  std::string user = "default";
-  std::string password;  // empty: no password
-  // The certificate, key and CA files for connecting with TLS; nullopt: no TLS.
-  std::optional<tls::PemFiles> tls_files = std::nullopt;
-  // Whether the server's certificate must contain the host name. Loopback addresses are exempt.
-  bool verifies_host_name = false;
-  bool is_forced = false;
-  bool shows_all_groups = false;  // --all: `seshat status` shows every Raft group
-  bool prints_json = false;
-  bool shows_help = false;
-  // --shard: the shard for `seshat transfer-leader`; 0: not given.
-  std::uint64_t leader_transfer_shard = 0;
-  // Flags of `seshat reshard` and `seshat move`.
-  bool should_cancel_move = false;  // --cancel: stop the move that is in progress
-  // --keep-database-0: keep all of database 0 in one shard.
-  bool keeps_database_0_unsharded = false;
-  std::string slots_to_move;     // --slots: the slot range to move
-  std::string database_to_move;  // --database: the number of the database to move
-  std::string target_shard;      // --to: the number of the destination shard, or "new"
-  // Flags of `seshat backup`, `seshat restore` and `seshat import`.
-  bool should_verify = false;  // set by `seshat backup verify` and `seshat import --verify`
-  bool should_skip_unsupported = false;  // skip keys and writes that Seshat does not support
-  bool should_follow_source = false;  // --follow: keep applying the source's writes after the copy
-  bool should_finish_import = false;  // --finish: end an import that was started with --follow
-  std::uint64_t backup_interval_secs = 0;  // 0: make only one backup
-  std::uint64_t backups_to_keep = 0;       // 0: keep all backups
-  std::string data_dir;                    // data directory of the new cluster
-  std::uint64_t node_id = 1;               // node id of the new cluster's only node
-  std::uint64_t shard_count = 0;           // number of shards of the new cluster; 0: not given
-  bool targets_running_cluster = false;    // --into: write to the running cluster at `address`
-  // The target database of an import; nullopt: each key keeps its database number.
-  std::optional<std::uint16_t> target_database = {};
-  // If true, the import fails when the source has keys outside database 0. Set if the user gives a
-  // target database (--into) but no source database.
-  bool expects_only_database_0 = false;
-  // --until: restore the SQL database as it was at this Unix time. The default is the time of the
-  // backup.
-  std::optional<std::uint64_t> sql_restore_until_us;
-  Config::Sql sql_config;  // the SQL settings; `archive_dir` is set only with --until or --archive
-  // --without-sql: leave the SQL database out of the backup or restore.
-  bool omits_sql = false;
-  bool runs_once = false;  // --once: make a backup if one is due, then exit
-  // Nodes that a scheduled backup tries if `address` fails.
-  std::vector<HostPort> fallback_addresses;
-  ServerUrl source_url;               // the server that `seshat import` copies from
-  tls::PemFiles source_tls_files = {  // TLS files for a rediss:// source
-      {"--tls-cert-file", {}},
-      {"--tls-key-file", {}},
-      {"--tls-ca-file", {}}};
-  std::uint64_t retry_timeout_ms = 10'000;  // how long to retry while the cluster is not ready
-  std::uint64_t reply_timeout_ms = 60'000;  // how long to wait for one reply
-};
-
 namespace detail {
 
 // The outcome of an operation such as a request: the exit code, any error message, and any reply.
@@ -497,6 +429,14 @@ inline Deadline deadline_after_ms(std::uint64_t delay_ms) {
   return SteadyClock::now() + std::chrono::milliseconds(delay_ms);
 }
 
+// Parses HOST:PORT. An IPv6 host may lack brackets, as it does in a MOVED reply ("::1:6379").
+inline std::optional<HostPort> parse_host_port(const std::string& text) {
+  std::optional<HostPort> address = split_host_port(text);
+  const std::size_t colon = text.rfind(':');
+  if (address || colon == std::string::npos) return address;
+  return split_host_port("[" + text.substr(0, colon) + "]" + text.substr(colon));
+}
+
 // Turns 0.0.0.0 into 127.0.0.1, and :: into ::1. Other addresses are returned unchanged.
 inline HostPort replace_wildcard_with_loopback(HostPort address) {
   if (!is_wildcard_host(address.host)) return address;
@@ -533,7 +473,8 @@ inline CommandOutcome connect(const Options& options, std::unique_ptr<Client>& c
   LoginOptions login{options.password, options.user};
   // Name the connection, so that the admin web page can hide it from its list of clients. The
   // connection of `seshat trace` stays unnamed and visible, because it runs the user's own command.
-  if (options.subcommand != nullptr && !options.subcommand->takes_redis_command) {
+  if (options.subcommand != nullptr &&
+      options.subcommand->takes != Subcommand::Takes::kRedisCommand) {
     login.client_name = std::string(kToolClientNamePrefix).append(options.subcommand->name);
   }
   const Result<void> connected = client->connect(

@@ -117,30 +117,28 @@ inline Result<void> check_fork_members(const StoppedNodeSummary& node,
                                "when all have started.\n")};
 }
 
-// Runs the subcommand `name`, which is "relocate" or "fork", and returns the exit code. `arguments`
-// may contain --yes, --force for a fork, and the flags of the node.
-[[nodiscard]] inline int run_relocate_or_fork(std::string_view name, Arguments arguments,
-                                              const Environment& environment, std::ostream& out,
+// Runs `seshat relocate` or `seshat fork`, and returns the exit code.
+[[nodiscard]] inline int run_relocate_or_fork(const Options& options, std::ostream& out,
                                               std::ostream& err) {
+  const std::string_view name = options.subcommand->name;
   const auto refuse = [&](const std::string& reason) {
     err << "seshat " << name << ": " << reason << "\n";
     return kRefused;
   };
-  const bool is_confirmed = std::erase(arguments, "--yes") != 0;
-  const bool force = name == "fork" && std::erase(arguments, "--force") != 0;
   const std::optional<Config> config =
-      detail::config_with_data_dir(name, arguments, environment, err);
+      detail::config_with_data_dir(name, options.node_arguments, options.environment, err);
   if (!config) return kBadUsage;
   const Result<StoppedNodeSummary> node = examine_stopped_node(config->node.data_dir);
   if (!node) return refuse(node.error().text);
   if (node->identity.was_removed)
     return refuse("this node was removed from its cluster; see seshat recover");
   const std::uint64_t now_ms = LeaderClock::system_time_ms();
-  const Result<IdentityChange> change =
-      name == "fork" ? plan_fork(*node, *config, force) : plan_relocation(*node, *config, now_ms);
+  const Result<IdentityChange> change = name == "fork"
+                                            ? plan_fork(*node, *config, options.is_forced)
+                                            : plan_relocation(*node, *config, now_ms);
   if (!change) return refuse(change.error().text + ". Nothing was changed");
   out << describe_stopped_node(*node, now_ms) << "\n" << change->explanation << "\n";
-  if (!is_confirmed) {
+  if (!options.is_confirmed) {
     out << "Nothing was changed. To do this, repeat the command with --yes.\n";
     return kRefused;
   }

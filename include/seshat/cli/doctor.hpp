@@ -46,7 +46,7 @@
 #include "seshat/cli/archive.hpp"
 #include "seshat/cli/client.hpp"
 #include "seshat/cli/findings.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/config/open_file_budget.hpp"
 #include "seshat/kv/leader_clock.hpp"
@@ -505,9 +505,9 @@ class Doctor {
 
 // Runs `seshat doctor`, and returns the exit code. `arguments` are the flags with which the node is
 // started.
-[[nodiscard]] inline int run_doctor(const Arguments& arguments, const Environment& environment,
-                                    std::ostream& out) {
-  const Settings settings = load_server_settings(arguments, environment);
+[[nodiscard]] inline int run_doctor(const Options& options, std::ostream& out,
+                                    std::ostream& /*err*/) {
+  const Settings settings = load_server_settings(options.node_arguments, options.environment);
   Doctor doctor(settings);
   const Findings findings = doctor.run_checks();
   out << format_doctor_report(findings, doctor.completed_checks());

@@ -39,9 +39,9 @@
 #include "seshat/cli/import/follow.hpp"
 #include "seshat/cli/import/running_keys.hpp"
 #include "seshat/cli/import/verify.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/cli/restore.hpp"
 #include "seshat/cli/running_cluster.hpp"
-#include "seshat/cli/subcommands.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/kv/leader_clock.hpp"
@@ -300,6 +300,31 @@ inline std::string import_summary_text(const Options& options, const std::string
   if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
   out << detail::import_summary_text(options, outcome.reply.text, key_count) << std::flush;
   return kDone;
+}
+
+// Parses the source's URL, and checks the flags of `seshat import`.
+[[nodiscard]] inline Result<void> check_import_options(Options& options) {
+  if (Result<void> checked = check_restore_options(options); !checked) return checked;
+  const bool finishes_or_verifies = options.should_finish_import || options.should_verify;
+  if ((options.should_follow_source || finishes_or_verifies) && !options.targets_running_cluster)
+    return Error{"--follow, --finish and --verify need --into HOST:PORT"};
+  if (options.should_follow_source && finishes_or_verifies)
+    return Error{"--follow keeps running: use --finish or --verify in a second command"};
+  const Result<ServerUrl> url = parse_server_url(options.positional_argument);
+  if (!url) return url.error();
+  options.source_url = *url;
+  options.expects_only_database_0 = options.target_database && !url->database;
+  if (options.expects_only_database_0) options.source_url.database = 0;
+  if (!options.target_database) options.target_database = url->database;
+  if (url->password.empty()) options.source_url.password = options.environment["REDISCLI_AUTH"];
+  if (options.source_url.password.empty() && !url->user.empty())
+    return Error{"the user name in the URL needs a password: set REDISCLI_AUTH in the environment"};
+  const auto& [certificate, private_key, ca_certificates] = options.source_tls_files;
+  if (certificate.path.empty() != private_key.path.empty())
+    return Error{"--tls-cert-file and --tls-key-file belong together"};
+  if (!url->uses_tls && !(certificate.path.empty() && ca_certificates.path.empty()))
+    return Error{"the --tls-...-file flags are for a URL that begins with rediss://"};
+  return {};
 }
 
 }  // namespace seshat::cli

@@ -19,6 +19,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -97,11 +98,6 @@ inline std::string man_page_header(std::string_view title, char section,
   return out.append("\" \"").append(manual_name).append("\"\n.SH NAME\n");
 }
 
-inline std::string flag_with_argument(std::string_view flag, std::string_view argument) {
-  std::string out(flag);
-  return argument.empty() ? out : out.append(" ").append(argument);
-}
-
 inline void append_options_section(std::string& out) {
   out += ".SH OPTIONS\n";
   append_roff_list_item(out, flag_with_argument(config::kConfigFlag, "FILE"),
@@ -127,9 +123,12 @@ inline void append_subcommands_section(std::string& out) {
     out += ".RE\n";
   }
   out += ".SS Options of subcommands\n";
-  for (const SubcommandFlag& flag : kSubcommandFlags) {
-    append_roff_list_item(out, flag_with_argument(flag.name, flag.value_placeholder),
-                          flag.help_text);
+  std::set<std::string> listed;
+  for (const Subcommand& subcommand : kSubcommands) {
+    for (const SubcommandFlag* flag : subcommand.flags) {
+      const std::string term = flag_with_argument(flag->name, flag->value_placeholder);
+      if (listed.insert(term).second) append_roff_list_item(out, term, flag->help_text);
+    }
   }
 }
 
@@ -235,14 +234,13 @@ inline std::string join_flag_names(const std::vector<Flag>& flags, std::string_v
 [[nodiscard]] inline std::vector<Flag> flags_of_subcommand(const Subcommand& subcommand) {
   std::vector<Flag> flags;
   if (subcommand.resp_command.empty()) flags = node_startup_flags();
-  for (const SubcommandFlag& flag : kSubcommandFlags) {
-    if (!accepts_flag(subcommand, flag)) continue;
-    const bool is_path = flag.value_placeholder == "FILE" || flag.value_placeholder == "DIR";
-    const FlagValueKind value_kind = flag.value_placeholder.empty() ? FlagValueKind::kNone
-                                     : is_path                      ? FlagValueKind::kFile
-                                                                    : FlagValueKind::kOther;
+  for (const SubcommandFlag* flag : subcommand.flags) {
+    const bool is_path = flag->value_placeholder == "FILE" || flag->value_placeholder == "DIR";
+    const FlagValueKind value_kind = flag->value_placeholder.empty() ? FlagValueKind::kNone
+                                     : is_path                       ? FlagValueKind::kFile
+                                                                     : FlagValueKind::kOther;
     flags.push_back(
-        {std::string(flag.name), detail::shorten_help_text(flag.help_text), value_kind});
+        {std::string(flag->name), detail::shorten_help_text(flag->help_text), value_kind});
   }
   return flags;
 }
@@ -326,7 +324,7 @@ inline std::string bash_completion() {
          "  esac\n"
          "  case ${COMP_WORDS[1]} in\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    if (!accepts_any_subcommand_flag(subcommand)) continue;
+    if (subcommand.flags.empty()) continue;
     out.append("    ").append(subcommand.name) +=
         ") words='" + join_flag_names(flags_of_subcommand(subcommand), " ") + "' ;;\n";
   }
@@ -360,7 +358,7 @@ inline std::string zsh_completion() {
          format_zsh_array(subcommand_completions()) +
          "  _describe subcommand subcommands\n  return\nfi\ncase $words[2] in\n";
   for (const Subcommand& subcommand : kSubcommands) {
-    if (!accepts_any_subcommand_flag(subcommand)) continue;
+    if (subcommand.flags.empty()) continue;
     out.append("  ").append(subcommand.name).append(") flags=");
     out += format_zsh_array(flags_of_subcommand(subcommand)) + "  ;;\n";
   }
@@ -378,7 +376,7 @@ inline std::string fish_completion() {
     const std::string name(subcommand.name);
     out += "complete -c seshat -n __fish_use_subcommand -a " + name + " -d " +
            shell_quoted(subcommand.summary, "\\'") + "\n";
-    if (!accepts_any_subcommand_flag(subcommand)) continue;
+    if (subcommand.flags.empty()) continue;
     node_flag_condition += " " + name;
     for (const Flag& flag : flags_of_subcommand(subcommand)) {
       out += fish_completion_line(flag, "__fish_seen_subcommand_from " + name);

@@ -21,7 +21,7 @@
 #include "seshat/backup/disk_file.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/kv/leader_clock.hpp"
@@ -258,22 +258,18 @@ inline int run_recover_shards(const std::string& data_dir, bool is_confirmed, st
 
 }  // namespace detail
 
-// Runs `seshat recover`, and returns the exit code. `arguments` may contain --yes, --force,
-// --shards, and node flags that name the data directory.
-[[nodiscard]] inline int run_recover(Arguments arguments, const Environment& environment,
-                                     std::ostream& out, std::ostream& err) {
-  const bool is_confirmed = std::erase(arguments, "--yes") != 0;
-  const bool force = std::erase(arguments, "--force") != 0;
-  const bool recovers_only_shards = std::erase(arguments, "--shards") != 0;
+// Runs `seshat recover`, and returns the exit code.
+[[nodiscard]] inline int run_recover(const Options& options, std::ostream& out, std::ostream& err) {
   const std::optional<Config> config =
-      detail::config_with_data_dir("recover", arguments, environment, err);
+      detail::config_with_data_dir("recover", options.node_arguments, options.environment, err);
   if (!config) return kBadUsage;
   const std::string& data_dir = config->node.data_dir;
-  if (recovers_only_shards) return detail::run_recover_shards(data_dir, is_confirmed, out, err);
+  if (options.recovers_only_shards)
+    return detail::run_recover_shards(data_dir, options.is_confirmed, out, err);
   if (const std::optional<int> exit_code =
-          detail::print_and_check_recovery_plan(data_dir, force, out, err))
+          detail::print_and_check_recovery_plan(data_dir, options.is_forced, out, err))
     return *exit_code;
-  if (!is_confirmed) {
+  if (!options.is_confirmed) {
     out << "Nothing was changed. To make a new cluster from this directory, with this node as its\n"
            "only member, copy the directory first, then repeat this command with --yes.\n";
     return kRefused;

@@ -21,17 +21,17 @@
 
 namespace seshat::cli {
 
-// Checks the arguments of `reshard` or `move`. Returns the usage error, or "" if there is none.
-[[nodiscard]] inline std::string find_reshard_usage_error(const Options& options) {
+[[nodiscard]] inline Result<void> check_reshard_options(Options& options) {
+  const auto count = parse_number<std::uint32_t>(options.positional_argument).value_or(0);
+  if (options.should_cancel_move || (count != 0 && count <= kMaxShards)) return {};
+  return Error{"NUMBER must be from 1 to 32"};
+}
+
+[[nodiscard]] inline Result<void> check_move_options(Options& options) {
   if (options.should_cancel_move) return {};
-  if (options.subcommand->is_move) {
-    if (options.slots_to_move.empty() == options.database_to_move.empty())
-      return "say either --slots FIRST-LAST or --database NUMBER";
-    return options.target_shard.empty() ? "--to SHARD is missing" : "";
-  }
-  const std::uint32_t shard_count =
-      parse_number<std::uint32_t>(options.positional_argument).value_or(0);
-  return shard_count == 0 || shard_count > kMaxShards ? "NUMBER must be from 1 to 32" : "";
+  if (options.slots_to_move.empty() == options.database_to_move.empty())
+    return Error{"say either --slots FIRST-LAST or --database NUMBER"};
+  return options.target_shard.empty() ? Error{"--to SHARD is missing"} : Result<void>();
 }
 
 namespace detail {
@@ -51,7 +51,7 @@ inline std::vector<std::string> build_reshard_or_move_request(const Options& opt
   if (options.should_cancel_move) return {"SESHAT.RESHARD", "CANCEL"};
   std::vector<std::string> words = build_request(options);
   if (options.keeps_database_0_unsharded) words.emplace_back("KEEPDB0");
-  if (options.subcommand->is_move)
+  if (!options.target_shard.empty())
     words.insert(words.begin() + 1,
                  {options.slots_to_move.empty() ? "DATABASE" : "SLOTS",
                   options.slots_to_move + options.database_to_move, options.target_shard});
@@ -109,7 +109,7 @@ inline std::string build_cross_shard_warning(const std::vector<Options>& options
   text += "  " + format_with_commas(cross_database_command_count) +
           " commands that need two databases together (MOVE, SWAPDB, SELECT in a transaction "
           "...)\n\nTo do it anyway, add --force.";
-  if (splits_database_0 && options_per_member[0].subcommand->is_reshard)
+  if (splits_database_0 && options_per_member[0].target_shard.empty())
     text +=
         " To keep database 0 in one shard, where all its commands work,\nadd --keep-database-0, "
         "too.";

@@ -13,6 +13,7 @@
 #include <optional>
 #include <ostream>
 
+#include "seshat/base/thread.hpp"
 #include "seshat/cli/backup.hpp"
 #include "seshat/cli/backup_schedule.hpp"
 #include "seshat/cli/new_cluster.hpp"
@@ -281,6 +282,65 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
   if (exit_code == kDone && !options.prints_json)
     out << "verified: a trial restore has succeeded\n";
   return exit_code;
+}
+
+// Checks --archive and --until, and sets the time up to which SQL is restored.
+[[nodiscard]] inline Result<void> check_archive_options(Options& options) {
+  const std::string& until = options.until_flag;
+  if (until.empty() && options.archive_flag.empty()) return {};
+  if (backup::is_url(options.archive_flag)) return Error{"--archive must be a directory"};
+  if (until.empty()) return Error{"--archive needs --until TIME, or --until latest"};
+  options.sql_restore_until_us =
+      until == "latest" ? postgres::DatabaseRestorer::kUntilLatestCommit : parse_time_us(until);
+  if (!options.sql_restore_until_us)
+    return Error{
+        "--until " + until +
+        ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest"};
+  if (options.targets_running_cluster) return Error{"--until is for --data-dir"};
+  if (options.sql_config.archive_dir.empty())
+    return Error{"--until needs --archive DIR, the sql.archive_dir of the nodes"};
+  return {};
+}
+
+[[nodiscard]] inline Result<void> check_restore_options(Options& options) {
+  if (options.data_dir.empty() != options.targets_running_cluster)
+    return Error{"say either --data-dir DIR or --into HOST:PORT"};
+  if (options.shard_count != 0 && options.targets_running_cluster)
+    return Error{"--shards is for --data-dir: a running cluster has its shards already"};
+  return check_archive_options(options);
+}
+
+[[nodiscard]] inline Result<void> check_backup_options(Options& options) {
+  std::vector<std::string>& words = options.command_words;
+  const auto verify = std::ranges::find(words, "verify");
+  options.should_verify = verify != words.end();
+  if (options.should_verify) words.erase(verify);
+  if (words.empty()) return Error{"the FILE is missing"};
+  if (words.size() > 1)
+    return Error{"'" + words[1] + "': unexpected argument; say FILE, or verify FILE"};
+  options.positional_argument = words[0];
+  if (options.backup_interval_secs == 0) {
+    if (options.backups_to_keep != 0) return Error{"--keep needs --every TIME"};
+    if (options.runs_once) return Error{"--once needs --every TIME"};
+    if (!options.fallback_addresses.empty()) return Error{"several addresses need --every TIME"};
+  } else if (options.should_verify || words[0] == "-") {
+    return Error{"--every makes backups in a folder"};
+  }
+  if (options.should_verify || backup::is_url(options.archive_flag))
+    return check_archive_options(options);
+  if (!options.until_flag.empty()) return Error{"--until is for a restore, and for backup verify"};
+  if (!options.archive_flag.empty() && options.backups_to_keep == 0)
+    return Error{"--archive deletes old WAL, and needs --every TIME and --keep NUMBER"};
+  return {};
+}
+
+// Runs any form of `seshat backup`, and returns the exit code.
+[[nodiscard]] inline int run_backup_subcommand(const Options& options, std::ostream& out,
+                                               std::ostream& err) {
+  lower_thread_priority();  // so that the backup does not slow down a node on this machine
+  if (options.should_verify) return verify_backup(options, out, err);
+  return options.backup_interval_secs != 0 ? BackupScheduler(options, out, err).run()
+                                           : run_backup(options, out, err);
 }
 
 }  // namespace seshat::cli

@@ -33,7 +33,7 @@
 #include "seshat/backup/record.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cli/client.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/collections/hash.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/format/error_codes.hpp"

@@ -14,7 +14,7 @@
 
 #include "seshat/base/text.hpp"
 #include "seshat/cli/client.hpp"
-#include "seshat/cli/subcommands.hpp"
+#include "seshat/cli/options.hpp"
 #include "seshat/cli/table.hpp"
 #include "seshat/config.hpp"
 #include "seshat/resp.hpp"
@@ -44,21 +44,22 @@ namespace seshat::cli {
   return table.text() + problem_lines;
 }
 
-// Returns the usage error in the arguments of `seshat sql`, or an empty string if they are valid.
-[[nodiscard]] inline std::string find_sql_usage_error(const std::vector<std::string>& words) {
+[[nodiscard]] inline Result<void> check_sql_options(Options& options) {
+  const std::vector<std::string>& words = options.command_words;
+  if (options.is_forced && words[0] != "remove") return Error{"--force is for `seshat sql remove`"};
   constexpr auto kActionUsages =
       std::to_array<std::string_view>({"status", "log [COUNT]", "clone"});
   if (!sql::replacement_sql(words).empty()) return {};
-  if (words[0] == "backup") return "`seshat backup FILE` copies the SQL database, too";
+  if (words[0] == "backup") return Error{"`seshat backup FILE` copies the SQL database, too"};
   for (const std::string_view usage : kActionUsages) {
     const std::vector<std::string_view> usage_words = split(usage, " ");
     if (usage_words[0] != words[0]) continue;
     const bool has_right_word_count =
         words.size() == usage_words.size() ||
         (usage.ends_with(']') && words.size() + 1 == usage_words.size());
-    return has_right_word_count ? "" : "say: seshat sql " + std::string(usage);
+    return has_right_word_count ? Result<void>() : Error{"say: seshat sql " + std::string(usage)};
   }
-  return "'" + words[0] + "' is not an action";
+  return Error{"'" + words[0] + "' is not an action"};
 }
 
 // Runs `seshat sql`, and returns the exit code.

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/cli/subcommands.hpp - the tables of subcommands, their flags and their exit codes.
+// seshat/cli/subcommands.hpp - the table of subcommands, and their help.
 //
-//   kSubcommands, kSubcommandFlags ──> seshat SUBCOMMAND --help
-//                                  ──> manual page and shell completion (cli/pages.hpp)
+//   kSubcommands ──> parsing, checking and running (cli.hpp)
+//                ──> seshat SUBCOMMAND --help
+//                ──> manual page and shell completion (cli/pages.hpp)
 //
-// To add a subcommand, add a row to kSubcommands.
+// To add a subcommand, add a row. cli/flags.hpp has the flags that the rows name.
 //
 // Threads: any; these are constants and pure functions.
 #ifndef SESHAT_CLI_SUBCOMMANDS_HPP
@@ -16,72 +17,38 @@
 #include <string>
 #include <string_view>
 
+#include "seshat/cli/archive.hpp"
+#include "seshat/cli/backup_schedule.hpp"
+#include "seshat/cli/copies.hpp"
+#include "seshat/cli/doctor.hpp"
+#include "seshat/cli/flags.hpp"
+#include "seshat/cli/import.hpp"
+#include "seshat/cli/options.hpp"
+#include "seshat/cli/recover.hpp"
+#include "seshat/cli/reshard.hpp"
+#include "seshat/cli/restore.hpp"
+#include "seshat/cli/sql.hpp"
+#include "seshat/cli/status.hpp"
+#include "seshat/cli/top.hpp"
+#include "seshat/cli/trace.hpp"
+
 namespace seshat::cli {
 
-// The exit codes of subcommands. kExitCodeDescriptions explains them to users.
-enum ExitCode : int {
-  kDone = 0,
-  kRefused = 1,       // the cluster refused, or was not ready in time; nothing was done
-  kBadUsage = 2,      // the arguments are invalid; nothing was done
-  kNotReachable = 3,  // no node could be reached; nothing was done
-  kInProgress = 4,    // the operation has not completed, but may still take effect
-  kOutputLost = 5,    // the operation succeeded, but its output could not be written
-  kNotDeleted = 6,    // the backup is complete, but old backups or old WAL could not be deleted
-};
-
-struct Subcommand {
-  std::string_view name;
-  // The RESP command to send. It is empty for a subcommand that runs locally; such a subcommand
-  // accepts the same flags as the server.
-  std::string_view resp_command;
-  // Placeholder for the positional argument, such as "ID".
-  std::string_view argument_placeholder = {};
-  bool takes_force_flag = false;
-  bool takes_all_flag = false;
-  bool takes_yes_flag = false;
-  bool takes_shard_flag = false;
-  bool takes_sql_backup_flags = false;  // accepts --until, --archive and --without-sql
-  bool is_backup = false;
-  bool is_restore = false;
-  // True if a Redis command follows, as in `seshat trace SET key value`.
-  bool takes_redis_command = false;
-  // True for `seshat import`. That subcommand also sets `is_restore`, so that it accepts the flags
-  // of `seshat restore`.
-  bool is_import = false;
-  bool is_live_view = false;  // shows a continuously refreshed screen; has no --json
-  bool is_sql = false;        // true for `seshat sql`, which takes several positional arguments
-  bool moves_keys = false;    // true for `seshat reshard` and `seshat move`
-  bool is_reshard = false;
-  bool is_move = false;
-  bool is_long_running = false;  // the node may take hours to reply
-  std::string_view summary;
-  std::string_view details;  // the long description in --help and the manual page
-  // The success message, with %s for the argument. If the message is empty, a table is printed
-  // instead.
-  std::string_view success_message = {};
-};
-
-// A command-line flag of one or more subcommands. --help keeps the line breaks in `help_text`.
-struct SubcommandFlag {
-  std::string_view name;
-  // Placeholder for the value, such as "FILE"; empty if the flag takes no value.
-  std::string_view value_placeholder;
-  std::string_view help_text;
-  // Selects the subcommands that accept this flag. For example, &Subcommand::is_move selects those
-  // whose `is_move` is true. If null, every subcommand that sends a RESP command accepts the flag.
-  bool Subcommand::* required_subcommand_trait = nullptr;
-};
+namespace flags {  // so that the rows can name the flags briefly
 
 inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "members",
      .resp_command = "SESHAT.MEMBERS",
+     .flags = kWithUsual<>,
+     .run = send_request_and_print,
      .summary = "list the members of the cluster",
      .details =
          "NODE is the id for the other subcommands. CONNECTED shows the connections of the node\n"
          "that was asked. A node in state joining receives the data, but has no vote yet."},
     {.name = "status",
      .resp_command = "SESHAT.STATUS",
-     .takes_all_flag = true,
+     .flags = kWithUsual<kAll>,
+     .run = send_request_and_print,
      .summary = "show the state of every node",
      .details =
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
@@ -91,6 +58,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "releases and leader priorities are shown if they differ."},
     {.name = "shards",
      .resp_command = "SESHAT.SHARDS",
+     .flags = kWithUsual<>,
+     .run = send_request_and_print,
      .summary = "list the shards with their leaders, sizes and load",
      .details =
          "SLOTS are those of database 0; each of the DATABASES is whole in its shard. A shard\n"
@@ -100,9 +69,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "reshard",
      .resp_command = "SESHAT.RESHARD",
      .argument_placeholder = "NUMBER",
-     .takes_force_flag = true,
-     .moves_keys = true,
-     .is_reshard = true,
+     .takes = Subcommand::Takes::kAtMostOne,
+     .flags = kWithUsual<kForce, kKeepDatabase0, kCancel>,
+     .check = check_reshard_options,
+     .run = run_reshard_or_move,
      .summary = "change the number of shards, while clients are served",
      .details =
          "NUMBER is from 1 to 32. This shows the progress until all keys have moved. The cluster\n"
@@ -113,9 +83,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "done"},
     {.name = "move",
      .resp_command = "SESHAT.MOVE",
-     .takes_force_flag = true,
-     .moves_keys = true,
-     .is_move = true,
+     .flags = kWithUsual<kForce, kSlots, kDatabase, kTo, kCancel>,
+     .required_flags = "--slots FIRST-LAST | --database NUMBER --to SHARD",
+     .check = check_move_options,
+     .run = run_reshard_or_move,
      .summary = "move slots or a database to another shard",
      .details = "  seshat move --slots 0-999 --to 5\n"
                 "  seshat move --database 3 --to new\n"
@@ -124,14 +95,14 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "done"},
     {.name = "top",
      .resp_command = "SESHAT.STATUS",
-     .is_live_view = true,
+     .flags = kWithLogin<kAddr>,
+     .run = run_top_subcommand,
      .summary = "show load, latency, busiest commands and largest keys, once a second",
      .details =
          "OPS/S, P50 and P99 describe the commands of the last second. Half of them took less\n"
          "than P50, and 99 percent less than P99. To find the largest keys, this looks at 1,000\n"
          "keys a second. Press q to quit. If the output is not a terminal, it prints one page."},
     {.name = "join",
-     .resp_command = "",
      .argument_placeholder = "HOST:PORT",
      .summary = "start a node that joins the cluster of the given member",
      .details =
@@ -149,7 +120,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "leave",
      .resp_command = "SESHAT.LEAVE",
      .argument_placeholder = "ID",
-     .takes_force_flag = true,
+     .flags = kWithUsual<kForce>,
+     .check = check_node_id,
+     .run = send_request_and_print,
      .summary = "remove a member from the cluster",
      .details =
          "The node may be running or not. Its id can only be reused with a new data directory.\n"
@@ -159,7 +132,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "promote",
      .resp_command = "SESHAT.PROMOTE",
      .argument_placeholder = "ID",
-     .takes_force_flag = true,
+     .flags = kWithUsual<kForce>,
+     .check = check_node_id,
+     .run = send_request_and_print,
      .summary = "make a learner a voter",
      .details =
          "Only needed if cluster.auto_promote is false. With --force, also if the node is behind,\n"
@@ -168,7 +143,9 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "transfer-leader",
      .resp_command = "SESHAT.TRANSFER-LEADER",
      .argument_placeholder = "ID",
-     .takes_shard_flag = true,
+     .flags = kWithUsual<kShard>,
+     .check = check_node_id,
+     .run = send_request_and_print,
      .summary = "make another member the leader",
      .details =
          "Clients are redirected to it. In a cluster with many shards, name one with --shard. The\n"
@@ -176,6 +153,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "node %s leads"},
     {.name = "snapshot",
      .resp_command = "SESHAT.SNAPSHOT",
+     .flags = kWithUsual<>,
+     .run = send_request_and_print,
      .summary = "build a snapshot of all data on the node that is asked",
      .details =
          "Clients are still served. The snapshot shares files with the database, so it needs\n"
@@ -183,6 +162,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .success_message = "a snapshot of every group was built"},
     {.name = "compact",
      .resp_command = "SESHAT.COMPACT",
+     .flags = kWithUsual<>,
+     .run = send_request_and_print,
      .is_long_running = true,
      .summary = "free the disk space of deleted data on the node that is asked",
      .details =
@@ -190,9 +171,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "and waits until that is done. Clients are still served. Repeat it for each node.",
      .success_message = "the node has compacted its data"},
     {.name = "recover",
-     .resp_command = "",
-     .takes_force_flag = true,
-     .takes_yes_flag = true,
+     .flags = kOnly<kForce, kOnlyShards, kYes>,
+     .run = run_recover,
      .summary = "make a new cluster from one surviving data directory",
      .details =
          "For a cluster that has lost the majority of its nodes for good. The node must not run.\n"
@@ -214,8 +194,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The exit code is 0 if the directory is ready to be started, 1 if nothing was changed\n"
          "(also without --yes), and 2 for wrong usage."},
     {.name = "relocate",
-     .resp_command = "",
-     .takes_yes_flag = true,
+     .flags = kOnly<kYes>,
+     .run = run_relocate_or_fork,
      .summary = "let a node that has moved start under its new address",
      .details =
          "A member refuses to start if its settings give it another address, because its "
@@ -227,9 +207,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "The other nodes learn the address when it starts, and refuse the old directory.\n"
          "They also refuse the new one if it lacks writes. A new IP address needs no command."},
     {.name = "fork",
-     .resp_command = "",
-     .takes_force_flag = true,
-     .takes_yes_flag = true,
+     .flags = kOnly<kForce, kYes>,
+     .run = run_relocate_or_fork,
      .summary = "make a new cluster from copies of the data directories",
      .details =
          "List the copies in cluster.initial_members, with their old ids and new addresses.\n"
@@ -243,8 +222,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "backup",
      .resp_command = "SESHAT.BACKUP",
      .argument_placeholder = "FILE",
-     .takes_sql_backup_flags = true,
-     .is_backup = true,
+     .takes = Subcommand::Takes::kSeveral,
+     .flags = kWithLogin<kEvery, kKeep, kOnce, kWithoutSql, kUntil, kArchive, kAddrList, kJson>,
+     .check = check_backup_options,
+     .run = run_backup_subcommand,
      .summary = "copy the keys, users and SQL database of a running cluster to a file",
      .details =
          "Any node can be asked, and clients are still served. The backup contains every write\n"
@@ -259,8 +240,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "--every asks other nodes if one fails, and --addr takes a list with commas. With --keep\n"
          "and --archive, it deletes the WAL that is older than the oldest backup."},
     {.name = "archive",
-     .resp_command = "",
      .argument_placeholder = "DIR",
+     .run = run_archive,
      .summary = "check the archive of WAL, and show which times it can restore",
      .details =
          "DIR is sql.archive_dir; --config FILE can name it, too. This reads every record in the\n"
@@ -268,9 +249,11 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "restore",
      .resp_command = "SET",
      .argument_placeholder = "FILE",
-     .takes_force_flag = true,
-     .takes_sql_backup_flags = true,
-     .is_restore = true,
+     .flags = kWithLogin<kForce, kDataDir, kId, kShards, kWithoutSql, kUntil, kArchive, kInto,
+                         kSkipUnsupported, kJson>,
+     .required_flags = "--data-dir DIR | --into HOST:PORT",
+     .check = check_restore_options,
+     .run = run_restore,
      .summary = "make a new cluster from a backup, or load it into a running one",
      .details =
          "FILE comes from `seshat backup`, or is a dump of Redis or Valkey; - reads the standard\n"
@@ -285,8 +268,10 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "sql",
      .resp_command = "SESHAT.SQL",
      .argument_placeholder = "ACTION",
-     .takes_force_flag = true,
-     .is_sql = true,
+     .takes = Subcommand::Takes::kSeveral,
+     .flags = kWithUsual<kForce>,
+     .check = check_sql_options,
+     .run = run_sql_subcommand,
      .summary = "show the PostgreSQL servers of the cluster",
      .details =
          "  seshat sql status        the server of each node, and its problems\n"
@@ -299,14 +284,16 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "trace",
      .resp_command = "SESHAT.TRACE",
      .argument_placeholder = "COMMAND",
-     .takes_redis_command = true,
+     .takes = Subcommand::Takes::kRedisCommand,
+     .flags = kWithUsual<>,
+     .run = run_trace,
      .summary = "run a command and show where its time went",
      .details =
          "For example: seshat trace SET key value. If another node leads, the command is sent to\n"
          "that node. Steps of other nodes are measured by their own clocks, and placed in the\n"
          "middle of the time until their answer arrived. Flags come before COMMAND."},
     {.name = "doctor",
-     .resp_command = "",
+     .run = run_doctor,
      .summary = "check everything that a node needs",
      .details =
          "Use the flags with which the node is started. It may be running or not. The worst\n"
@@ -321,9 +308,11 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
     {.name = "import",
      .resp_command = "SET",
      .argument_placeholder = "URL",
-     .takes_force_flag = true,
-     .is_restore = true,
-     .is_import = true,
+     .flags = kWithLogin<kForce, kDataDir, kId, kShards, kIntoDatabase, kSkipUnsupported, kFollow,
+                         kFinish, kVerify, kTlsCaFile, kTlsCertFile, kTlsKeyFile, kJson>,
+     .required_flags = "--data-dir DIR | --into HOST:PORT",
+     .check = check_import_options,
+     .run = run_import,
      .summary = "copy the keys of a running Redis, Valkey or Seshat into a cluster",
      .details =
          "URL is redis://HOST:PORT, or rediss://HOST:PORT for TLS. It may also have a user, and\n"
@@ -351,72 +340,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "--config are for the cluster that gets the keys."},
 });
 
-inline constexpr auto kSubcommandFlags = std::to_array<SubcommandFlag>({
-    {"--addr", "HOST:PORT",
-     "the client address of any node, or redis://USER@HOST:PORT; default:\n"
-     "SESHAT_ADDR from the environment, or 127.0.0.1:6379"},
-    {"--config", "FILE",
-     "read address and password from a node's configuration;\n"
-     "default: SESHAT_CONFIG from the environment;\n"
-     "the password can also be in SESHAT_CLIENT_REQUIREPASS"},
-    {"--user", "NAME",
-     "log in as this user, not as default; the password must be in\n"
-     "SESHAT_CLIENT_REQUIREPASS"},
-    {"--tls", "",
-     "use TLS; the certificates are client.tls_ca_file, tls_cert_file\n"
-     "and tls_key_file of the configuration, or come from\n"
-     "SESHAT_CLIENT_TLS_CA_FILE and so on in the environment"},
-    {"--force", "", "skip a safety check; see above", &Subcommand::takes_force_flag},
-    {"--all", "", "show every Raft group", &Subcommand::takes_all_flag},
-    {"--shard", "NUMBER", "the shard; `seshat shards` lists them", &Subcommand::takes_shard_flag},
-    {"--keep-database-0", "", "keep database 0 in one shard, and divide the other databases",
-     &Subcommand::is_reshard},
-    {"--slots", "FIRST-LAST", "slots of database 0; CLUSTER KEYSLOT gives that of a key",
-     &Subcommand::is_move},
-    {"--database", "NUMBER", "a whole database", &Subcommand::is_move},
-    {"--to", "SHARD", "a shard that `seshat shards` lists, or new", &Subcommand::is_move},
-    {"--cancel", "", "end the change that is under way; what has moved stays there",
-     &Subcommand::moves_keys},
-    {"--yes", "", "do it; without this flag, nothing is changed", &Subcommand::takes_yes_flag},
-    {"--every", "TIME", "make a backup each TIME, such as 30m, 1h or 1d; FILE is a directory",
-     &Subcommand::is_backup},
-    {"--keep", "NUMBER", "with --every: delete older backups; default: --keep all",
-     &Subcommand::is_backup},
-    {"--once", "", "with --every: make a backup if one is due, and end; for timers",
-     &Subcommand::is_backup},
-    {"--without-sql", "", "leave out the SQL database", &Subcommand::takes_sql_backup_flags},
-    {"--data-dir", "DIR", "the data directory of the new cluster's node; it must be empty",
-     &Subcommand::is_restore},
-    {"--id", "ID", "with --data-dir: the id of that node; default: as in --config, or 1",
-     &Subcommand::is_restore},
-    {"--shards", "NUMBER", "with --data-dir: how many shards; default: as in the backup, or 1",
-     &Subcommand::is_restore},
-    {"--until", "TIME",
-     "restore or verify SQL up to this time: latest, or for example\n"
-     "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
-     &Subcommand::takes_sql_backup_flags},
-    {"--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",
-     &Subcommand::takes_sql_backup_flags},
-    {"--into", "HOST:PORT", "any node of the running cluster", &Subcommand::is_restore},
-    {"--skip-unsupported", "", "leave out keys of types that Seshat lacks, and list them",
-     &Subcommand::is_restore},
-    {"--follow", "", "after the copy, apply the server's writes as a replica does",
-     &Subcommand::is_import},
-    {"--finish", "", "wait until --follow has applied all writes, and end it",
-     &Subcommand::is_import},
-    {"--verify", "", "only compare all keys of both sides; nothing may write to them",
-     &Subcommand::is_import},
-    {"--tls-ca-file", "FILE",
-     "for rediss://: the authority of that server's certificate;\n"
-     "default: those that this machine trusts",
-     &Subcommand::is_import},
-    {"--tls-cert-file", "FILE", "for rediss://: our certificate, if that server requires one",
-     &Subcommand::is_import},
-    {"--tls-key-file", "FILE", "its private key", &Subcommand::is_import},
-    {"--json", "", "print JSON"},
-    {"--timeout", "SECONDS", "how long to retry while the cluster is not ready; default: 10"},
-    {"--help", "", "print this help and exit"},
-});
+}  // namespace flags
+using flags::kSubcommands;
 
 // The description of each exit code, indexed by ExitCode.
 inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
@@ -428,18 +353,6 @@ inline constexpr auto kExitCodeDescriptions = std::to_array<std::string_view>({
     "done, but the output could not be written",
     "the backup is complete, but old backups or old WAL could not be deleted",
 });
-
-[[nodiscard]] inline bool accepts_flag(const Subcommand& subcommand, const SubcommandFlag& flag) {
-  if (subcommand.is_restore && flag.name == "--addr") return false;  // --into replaces --addr
-  if (subcommand.is_live_view && flag.name == "--json") return false;
-  if (flag.required_subcommand_trait == nullptr) return !subcommand.resp_command.empty();
-  return subcommand.*flag.required_subcommand_trait;
-}
-
-[[nodiscard]] inline bool accepts_any_subcommand_flag(const Subcommand& subcommand) {
-  return std::ranges::any_of(
-      kSubcommandFlags, [&](const SubcommandFlag& flag) { return accepts_flag(subcommand, flag); });
-}
 
 // The usage line for subcommands in `seshat --help`.
 inline constexpr std::string_view kSubcommandUsage =
@@ -454,6 +367,11 @@ inline constexpr std::string_view kSubcommandUsage =
 // ---- Help ---------------------------------------------------------------------------------------
 
 namespace detail {
+
+inline std::string flag_with_argument(std::string_view flag, std::string_view argument) {
+  std::string out(flag);
+  return argument.empty() ? out : out.append(" ").append(argument);
+}
 
 // Appends one option and its description to a help text. Continuation lines of `help_text` are
 // aligned with its first line.
@@ -474,20 +392,21 @@ inline void append_option_help(std::string& out, std::string_view option,
 // Returns the usage line, for example "seshat leave ID [--force] [--addr HOST:PORT]".
 [[nodiscard]] inline std::string format_subcommand_usage(const Subcommand& subcommand) {
   std::string usage = "seshat " + std::string(subcommand.name);
-  if (subcommand.takes_redis_command) {
+  if (subcommand.takes == Subcommand::Takes::kRedisCommand) {
     return usage + " [--addr HOST:PORT] " + std::string(subcommand.argument_placeholder) +
            " [ARGUMENT]...";
   }
   if (!subcommand.argument_placeholder.empty())
     usage += " " + std::string(subcommand.argument_placeholder);
-  if (subcommand.is_move) usage += " --slots FIRST-LAST | --database NUMBER --to SHARD";
-  if (subcommand.takes_force_flag) usage += " [--force]";
-  if (subcommand.takes_all_flag) usage += " [--all]";
-  if (subcommand.takes_shard_flag) usage += " [--shard NUMBER]";
-  if (subcommand.name == "recover") usage += " [--shards]";
-  if (subcommand.takes_yes_flag) usage += " [--yes]";
-  if (subcommand.is_restore) return usage + " --data-dir DIR | --into HOST:PORT";
-  return usage + (subcommand.resp_command.empty() ? " [--FLAG VALUE]..." : " [--addr HOST:PORT]");
+  bool has_addr_flag = false;
+  for (const SubcommandFlag* flag : subcommand.flags) {
+    if (flag->is_in_usage_line)
+      usage += " [" + detail::flag_with_argument(flag->name, flag->value_placeholder) + "]";
+    has_addr_flag = has_addr_flag || flag->name == flags::kAddr.name;
+  }
+  if (!subcommand.required_flags.empty()) usage.append(" ").append(subcommand.required_flags);
+  if (subcommand.resp_command.empty()) return usage + " [--FLAG VALUE]...";
+  return has_addr_flag ? usage + " [--addr HOST:PORT]" : usage;
 }
 
 [[nodiscard]] inline std::string format_subcommand_list() {
@@ -507,14 +426,10 @@ inline void append_option_help(std::string& out, std::string_view option,
   std::string summary(subcommand.summary);
   summary[0] = static_cast<char>(summary[0] - 'a' + 'A');
   out += summary + ".\n" + std::string(subcommand.details) + "\n";
-  if (!accepts_any_subcommand_flag(subcommand)) return out;
-  out += "\n";
-  for (const SubcommandFlag& flag : kSubcommandFlags) {
-    if (!accepts_flag(subcommand, flag)) continue;
-    std::string name(flag.name);
-    if (!flag.value_placeholder.empty()) name.append(" ").append(flag.value_placeholder);
-    append_option_help(out, name, flag.help_text);
-  }
+  if (!subcommand.flags.empty()) out += "\n";
+  for (const SubcommandFlag* flag : subcommand.flags)
+    append_option_help(out, detail::flag_with_argument(flag->name, flag->value_placeholder),
+                       flag->help_text);
   if (subcommand.resp_command.empty()) return out;
   out += "\nExit codes:\n";
   for (std::size_t exit_code = 0; exit_code < kExitCodeDescriptions.size(); ++exit_code) {

@@ -15,7 +15,9 @@ namespace {
 
 std::string examine(const std::string& data_dir) {
   std::ostringstream out;
-  (void)cli::run_doctor({"--data-dir", data_dir}, {}, out);
+  cli::Options options;
+  options.node_arguments = {"--data-dir", data_dir};
+  (void)cli::run_doctor(options, out, out);
   return out.str();
 }
 

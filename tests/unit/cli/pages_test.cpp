@@ -16,9 +16,8 @@ TEST_CASE("the manual pages name every subcommand, flag and setting", "[cli]") {
   for (const cli::Subcommand& subcommand : cli::kSubcommands) {
     CHECK_THAT(program, ContainsSubstring(
                             cli::detail::roff_escaped(cli::format_subcommand_usage(subcommand))));
-  }
-  for (const cli::SubcommandFlag& flag : cli::kSubcommandFlags) {
-    CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff_escaped(flag.name)));
+    for (const cli::SubcommandFlag* flag : subcommand.flags)
+      CHECK_THAT(program, ContainsSubstring("\\fB" + cli::detail::roff_escaped(flag->name)));
   }
   const std::string settings = cli::settings_man_page();
   for (const config::SettingDefinition& key : config::setting_definitions()) {
