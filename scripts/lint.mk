@@ -10,7 +10,7 @@ H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 CHOSEN   := $(if $(SHORT_LINT),,$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
-# Without TLS, HTTP and Lua. The short form checks such a build together with two_units.
+# Without HTTP and Lua. The short form checks such a build together with two_units.
 CXX_PLAIN = $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON))
 TWO_UNITS := $(H)/two_units$(if $(SHORT_LINT),-plain)
 HEADER_N := $(words $(ALONE) $(COPIED) $(TWO_UNITS))

@@ -17,6 +17,9 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <memory>
+#include <optional>
+#include <ostream>
 #include <string>
 #include <string_view>
 #include <thread>
@@ -174,27 +177,26 @@ inline std::string format_traced_reply(const Options& options, const TracedReply
 
 // Runs `seshat trace`, and returns the exit code. Follows MOVED redirections to the leader.
 inline int run_trace(const Options& given_options, std::ostream& out, std::ostream& err) {
-  using namespace detail;
   Options options = given_options;
   constexpr int kMaxRedirections = 5;
   for (int redirection_count = 0;; ++redirection_count) {
     std::unique_ptr<Client> client;
-    CommandOutcome outcome = connect(options, client);
-    if (outcome.exit_code != kDone) return report_failure(options, outcome, out, err);
+    detail::CommandOutcome outcome = detail::connect(options, client);
+    if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
     const Result<TracedReply> traced_reply = run_command_with_trace(
-        *client, options.command_words, deadline_after_ms(options.reply_timeout_ms));
+        *client, options.command_words, detail::deadline_after_ms(options.reply_timeout_ms));
     if (!traced_reply) {
       outcome.exit_code = kInProgress;
       outcome.error_message = "no answer from " +
                               join_host_port(options.address.host, options.address.port) + ": " +
                               traced_reply.error().text;
-      return report_failure(options, outcome, out, err);
+      return detail::report_failure(options, outcome, out, err);
     }
     const resp::Value& reply = traced_reply->reply;
     const bool is_error = reply.kind == resp::Kind::kError;
     const std::optional<HostPort> leader_address =
-        is_error && error_code_of(reply) == "MOVED"
-            ? parse_host_port(reply.text.substr(reply.text.rfind(' ') + 1))
+        is_error && detail::error_code_of(reply) == "MOVED"
+            ? detail::parse_host_port(reply.text.substr(reply.text.rfind(' ') + 1))
             : std::nullopt;
     if (!leader_address || redirection_count == kMaxRedirections) {
       out << format_traced_reply(options, *traced_reply);

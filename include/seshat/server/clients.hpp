@@ -37,7 +37,6 @@
 
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/log.hpp"
-#include "seshat/base/process.hpp"
 #include "seshat/base/unauthenticated.hpp"
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/credentials.hpp"
@@ -336,13 +335,9 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   void enforce_memory_limits(const ClientPtr& client);
   void evict_largest_clients();
   void evict_client(const ClientPtr& client, std::string_view limit_name) {
-    constexpr std::size_t kLargeClientBytes = 4 << 20;
     const std::size_t size_bytes = client->memory_counter.size_bytes();
-    dependencies_.control.record_client_eviction(client->connection.session(), size_bytes,
-                                                 limit_name);
     close(client);
-    // malloc would keep the buffers of a series of such clients, beyond their share of the memory.
-    if (size_bytes >= kLargeClientBytes) release_free_memory();
+    dependencies_.control.on_client_evicted(client->connection.session(), size_bytes, limit_name);
   }
   void schedule_client_timeout_check();
   [[nodiscard]] bool retry_blocked_requests();

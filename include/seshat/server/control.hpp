@@ -24,6 +24,7 @@
 #include <vector>
 
 #include "seshat/base/log.hpp"
+#include "seshat/base/process.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/cluster/raft_events.hpp"
 #include "seshat/cluster/topology.hpp"
@@ -256,8 +257,11 @@ class ServerControl {
   std::uint64_t next_cluster_advice_at_ms = 0;
   // Counts and logs the disconnection of a client that used too much memory. `limit_setting` names
   // the exceeded setting, as CONFIG SET spells it.
-  void record_client_eviction(const Session& session, std::uint64_t used_bytes,
-                              std::string_view limit_setting) {
+  void on_client_evicted(const Session& session, std::uint64_t used_bytes,
+                         std::string_view limit_setting) {
+    // malloc would keep the buffers of a series of large clients, beyond their share of the memory.
+    constexpr std::uint64_t kLargeClientBytes = 4 << 20;
+    if (used_bytes >= kLargeClientBytes) release_free_memory();
     if (const auto found = stats.refusal_counts_by_limit.find(limit_setting);
         found != stats.refusal_counts_by_limit.end())
       ++found->second;
