@@ -70,7 +70,7 @@ def test_one_node(start_cluster):
     check_at_commit(node)
     check_drop_database(node)
     check_bad_clients(node)
-    contains(node.seshat("sql", "log").stdout, "COMMIT")
+    contains(node.seshat("sql", "log", "1000").stdout, "COMMIT")
     contains(node.page("/metrics"), "seshat_sql_is_primary 1")
     for how, rows in ((signal.SIGKILL, 2), (signal.SIGTERM, 3)):
         with paused_outbox(node):

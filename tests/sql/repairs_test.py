@@ -46,6 +46,7 @@ ROLES = [
 ]
 SCHEMA = [
     ["ALTER SCHEMA seshat RENAME TO former_{n}"],
+    ["REVOKE USAGE ON SCHEMA information_schema FROM PUBLIC", "ALTER SCHEMA information_schema OWNER TO seshat_local"],
     ["ALTER SCHEMA seshat OWNER TO postgres", "COMMENT ON SCHEMA seshat IS '99'"],
     ["ALTER FUNCTION seshat.at_commit RENAME TO former_{n}"],
     ["ALTER VIEW seshat.outbox RENAME TO former_{n}"],
@@ -137,6 +138,9 @@ def test_users_gain_nothing_from_a_repair(start_cluster):
         node.sql(f"CREATE DATABASE {name} OWNER shop", **APP)
         node.sql("SELECT seshat.get('k')", change, f"SET ROLE shop; {trap}", **{**ADMIN, "dbname": name})
     node.sql("SELECT seshat.get('k')", "REVOKE EXECUTE ON FUNCTION seshat.at_commit FROM seshat_keys", **{**ADMIN, "dbname": "web"})
+    # A user's code can run as seshat_owner after a rename, so that role may plant nothing on the tables.
+    contains(refusal(node, "SET ROLE seshat_owner", "CREATE TRIGGER t BEFORE DELETE ON information_schema.seshat_outbox EXECUTE FUNCTION seshat.take_turn()",
+                     **{**ADMIN, "dbname": "web"}), "permission denied for table")  # fmt: skip
     node.stop(signal.SIGTERM)
     node.start()
     await_service(cluster)

@@ -91,9 +91,14 @@ template <class Work>
 // Returns whether the database has Seshat's schema. A user's schema of that name does not count.
 [[nodiscard]] inline Result<bool> has_schema(Connection& connection) {
   const auto rows =
-      connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery) +
-                       " AND NOT " + std::string(kHasUserMadePartSql));
+      connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery));
   return rows ? Result<bool>(!rows->empty()) : rows.error();
+}
+[[nodiscard]] inline bool has_own_tables(Connection& connection) {
+  return static_cast<bool>(
+      connection.query_row("SELECT 1 WHERE ARRAY[to_regclass('information_schema.seshat_outbox'), "
+                           "to_regclass('information_schema.seshat_commits')]::oid[] <@ ARRAY" +
+                           std::string(kOwnObjectsQuery)));
 }
 
 // Returns `script`, after a statement that gives it the setting seshat.objects.
@@ -107,11 +112,10 @@ template <class Work>
 [[nodiscard]] inline Result<void> install_schema(Connection& connection,
                                                  const char* more_sql = "") {
   return connection.execute(
-      "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF " + std::string(kHasUserMadePartSql) +
-      " OR EXISTS (SELECT FROM " + std::string(kCreatorsQuery) +
-      " AS c WHERE id IN (to_regrole('seshat_owner'), to_regrole('seshat_keys'))) THEN RAISE "
-      "'a user controls plpgsql, information_schema, seshat_owner or seshat_keys: drop it'; END "
-      "IF; END $$; " +
+      "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF EXISTS (SELECT FROM " +
+      std::string(kCreatorsQuery) +
+      " AS c WHERE creator < id AND id IN (to_regrole('seshat_owner'), to_regrole('seshat_keys'))) "
+      "THEN RAISE 'a user has made a role of Seshat'; END IF; END $$; " +
       with_own_objects(kInstallSchemaSql) + more_sql);
 }
 

@@ -121,8 +121,8 @@ class OutboxDelivery {
   // The high bits hold the column `part`, which orders the batch's transactions.
   static constexpr int kRowIdBits = 48;
   // The SQL column list for reading rows of the outbox table.
-  // No statement here names the schema `seshat`. If that is renamed, a user can make one, and its
-  // code could leave SET ROLE.
+  // This session is a superuser's, so it must run no code of users. It uses only two tables that
+  // the superuser owns, and nothing of the schema `seshat`, whose name a user could take.
   static constexpr std::string_view kOutboxColumnsSql =
       R"sql( shard, batch, part, id, xid, database,
     array_to_string(ARRAY(SELECT ' x' || encode(convert_to(word, 'UTF8'), 'hex') FROM unnest(command) AS word), '') )sql";
@@ -213,7 +213,7 @@ class OutboxDelivery {
 // would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared_xid_rows = connection_.query(
-      "SET ROLE seshat_owner; SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
+      "SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
       "DELETE FROM information_schema.seshat_outbox WHERE error IS NULL AND origin <> (SELECT oid "
       "FROM pg_database WHERE datname = current_database()); "

@@ -2,7 +2,7 @@
 // seshat/sql/postgres/schema.hpp - Seshat's roles, and the schema `seshat` with the key functions.
 //
 //   seshat_admin   the node itself; it is the bootstrap superuser, whose oid is 10
-//   seshat_owner   owns the outbox and the functions, and nothing else
+//   seshat_owner   runs the functions, and may change the outbox's rows
 //   seshat_keys    may use the key-value store
 //   seshat_local   is for clients without a password
 //
@@ -39,18 +39,13 @@ CREATE DATABASE keys ALLOW_CONNECTIONS false STRATEGY file_copy;
 // superuser grants a role's creator the ADMIN option and nothing else.
 inline constexpr std::string_view kCreatorsQuery =
     R"sql((SELECT member AS creator, roleid AS id FROM pg_auth_members m
-  WHERE admin_option AND grantor = 10 AND member < roleid AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
+  WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
 
-// Whether a user has made something in the place of what the administrator has dropped or renamed.
-inline constexpr std::string_view kHasUserMadePartSql =
-    R"sql(EXISTS (SELECT FROM pg_authid r WHERE NOT rolsuper AND (
-  oid IN (SELECT extowner FROM pg_extension WHERE extname = 'plpgsql' UNION SELECT nspowner FROM pg_namespace WHERE nspname = 'information_schema')
-  OR rolname = 'seshat_owner' AND rolcanlogin)))sql";
-
-// Subquery for the oids of the members of plpgsql that PostgreSQL has not put there.
+// Subquery for the oids of the members of plpgsql that PostgreSQL has not put there. Only the
+// owner of plpgsql can add members.
 inline constexpr std::string_view kOwnObjectsQuery =
     R"sql((SELECT objid FROM pg_depend, pg_extension e, pg_language l
-  WHERE deptype = 'e' AND refobjid = e.oid AND extname = 'plpgsql' AND lanname = 'plpgsql'
+  WHERE deptype = 'e' AND refobjid = e.oid AND extname = 'plpgsql' AND lanname = 'plpgsql' AND extowner IN (SELECT oid FROM pg_authid WHERE rolsuper)
     AND objid NOT IN (l.oid, lanplcallfoid, laninline, lanvalidator)))sql";
 
 // SQL script that creates the schema `seshat`, or repairs it: it restores names, definitions,
@@ -68,7 +63,14 @@ inline constexpr std::string_view kOwnObjectsQuery =
 inline constexpr std::string_view kInstallSchemaSql = R"sql(DO $$
 DECLARE each record; own oid[] := current_setting('seshat.objects');
 BEGIN
+  IF EXISTS (SELECT FROM pg_extension JOIN pg_authid r ON r.oid = extowner WHERE extname = 'plpgsql' AND NOT rolsuper) THEN
+    RAISE 'the extension plpgsql belongs to a user: drop it';
+  END IF;
   CREATE SCHEMA IF NOT EXISTS information_schema;
+  ALTER SCHEMA information_schema OWNER TO CURRENT_USER;
+  FOR each IN SELECT oid FROM pg_class WHERE relnamespace = 'information_schema'::regnamespace AND relname ~ '^seshat_(outbox|commits)$' AND oid <> ALL (own) LOOP
+    EXECUTE format('ALTER TABLE %s RENAME TO %I', each.oid::regclass, 'renamed_' || gen_random_uuid());
+  END LOOP;
   SELECT nspname INTO each FROM pg_namespace WHERE oid = ANY (own);
   IF NOT FOUND THEN CREATE SCHEMA seshat;
   ELSIF each.nspname <> 'seshat' THEN EXECUTE format('ALTER SCHEMA %I RENAME TO seshat', each.nspname);
@@ -191,19 +193,20 @@ BEGIN
                    each.name, CASE WHEN each.runs_as_owner THEN 'seshat_owner' ELSE 'CURRENT_USER' END);
     IF each.runs_as_owner THEN EXECUTE format('GRANT ALL ON FUNCTION %s TO seshat_owner', each.name); END IF;
   END LOOP;
-  FOR each IN SELECT oid::regclass AS name, relowner, relrowsecurity FROM pg_class WHERE oid = ANY (relations) LOOP
+  FOR each IN SELECT oid::regclass AS name, relowner, relrowsecurity,
+      CASE relkind WHEN 'r' THEN 10::regrole ELSE 'seshat_owner' END AS owner FROM pg_class WHERE oid = ANY (relations) LOOP
     IF each.relrowsecurity THEN EXECUTE format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', each.name); END IF;
-    IF each.relowner <> 'seshat_owner'::regrole THEN EXECUTE format('ALTER TABLE %s OWNER TO seshat_owner', each.name); END IF;
-    EXECUTE format('GRANT ALL ON %s TO seshat_owner', each.name);
+    IF each.relowner <> each.owner THEN EXECUTE format('ALTER TABLE %s OWNER TO %s', each.name, each.owner); END IF;
+    EXECUTE format('GRANT %s ON %s TO seshat_owner', CASE each.owner WHEN 10 THEN 'SELECT, INSERT, UPDATE, DELETE' ELSE 'ALL' END, each.name);
   END LOOP;
   -- What the administrator has revoked from seshat_keys stays revoked. So only a new object or role gets a grant.
   FOR each IN SELECT 'seshat'::regnamespace::oid AS id, 'USAGE ON SCHEMA seshat' AS what
       UNION ALL SELECT 'seshat.outbox'::regclass, 'SELECT ON seshat.outbox'
       UNION ALL SELECT oid, 'EXECUTE ON FUNCTION ' || oid::regprocedure FROM pg_proc
         WHERE oid = ANY (functions) AND proname ~ '^(call|at_commit|get|hash|list|set|sorted_set|forget_errors)$' LOOP
-    IF each.id <> ALL (own) OR each.id < 'seshat_keys'::regrole::oid THEN EXECUTE format('GRANT %s TO seshat_keys', each.what); END IF;
+    IF each.id <> ALL (own) OR obj_description(relations[1], 'pg_class') <> 'seshat_keys'::regrole::oid::text THEN EXECUTE format('GRANT %s TO seshat_keys', each.what); END IF;
   END LOOP;
-  GRANT USAGE ON SCHEMA seshat TO seshat_owner;
+  EXECUTE format('COMMENT ON SEQUENCE seshat.outbox_ids IS %L; GRANT USAGE ON SCHEMA seshat TO seshat_owner', 'seshat_keys'::regrole::oid);
   IF NOT has_table_privilege('seshat_owner', 'pg_database', 'SELECT') THEN GRANT SELECT ON pg_database TO seshat_owner; END IF;
   GRANT EXECUTE ON FUNCTION seshat.links, seshat.connect, seshat.send, seshat.setting, seshat.database,
     seshat.origin, seshat.encoded, seshat.ask TO seshat_owner;
@@ -226,10 +229,10 @@ END $$;
 inline constexpr std::string_view kDescribeSchemaQuery =
     R"sql(SELECT string_agg(line, ' ' ORDER BY line)
   FROM CAST(current_setting('seshat.objects') AS oid[]) AS own, LATERAL (
-    SELECT concat(nspname, nspowner, nspacl, has_table_privilege('seshat_owner', 'pg_database', 'SELECT')) FROM pg_namespace WHERE oid = ANY (own)
+    SELECT concat(nspname, nspowner, nspacl, has_table_privilege('seshat_owner', 'pg_database', 'SELECT')) FROM pg_namespace WHERE oid = ANY (own) OR nspname = 'information_schema'
     UNION ALL SELECT concat(pg_get_functiondef(oid), proowner, coalesce(proacl, acldefault('f', proowner))) FROM pg_proc
       WHERE oid = ANY (own) AND prokind = 'f' OR proname = 'pg_logical_emit_message' AND oid < 16384
-    UNION ALL SELECT concat(oid::regclass, relowner, relrowsecurity, coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
+    UNION ALL SELECT concat(oid::regclass, relowner, relrowsecurity, obj_description(oid, 'pg_class'), coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid ORDER BY attnum),
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";

@@ -47,11 +47,9 @@ class Administrator {
  private:
   [[nodiscard]] Result<void> apply_if_new(postgres::Connection& primary) {
     const auto row = primary.query_row(
-        "SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'), "
-        "to_regclass('information_schema.seshat_facts') IS NULL AND shobj_description(10, "
-        "'pg_authid') IS NOT NULL "
-        "FROM pg_control_system(); COMMENT ON ROLE seshat_admin IS 'has applied "
-        "sql.admin_password'",
+        R"sql(SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'),
+        to_regclass('information_schema.seshat_facts') IS NULL AND shobj_description(10, 'pg_authid') = 'has applied sql.admin_password'
+      FROM pg_control_system(); COMMENT ON ROLE seshat_admin IS 'has applied sql.admin_password')sql",
         3);
     if (!row) return row.error();
     // All nodes take the same salt, so that they recognize a password by its hash.
@@ -72,13 +70,11 @@ class Administrator {
 
   // Without `replaces_password`, a usable password stays.
   [[nodiscard]] Result<void> enable_role(postgres::Connection& primary, bool replaces_password) {
-    // A user may have created a role of this name, and functions that run with its rights. Users
-    // can't give a role BYPASSRLS.
+    // A user may have created a role of this name, and functions that run with its rights.
     const auto rows = primary.query(
-        "UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid() WHERE rolname = 'postgres' "
-        "AND NOT "
-        "(rolsuper OR rolbypassrls AND rolcreaterole); "
-        "SELECT rolpassword ~ '^SCRAM' FROM pg_authid WHERE rolname = 'postgres'");
+        with_old_roles() + R"sql(UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid()
+        WHERE rolname = 'postgres' AND NOT (rolsuper OR rolbypassrls AND rolcreaterole AND oid NOT IN (SELECT id FROM creators));
+      SELECT rolpassword ~ '^SCRAM' FROM pg_authid WHERE rolname = 'postgres')sql");
     if (!rows) return rows.error();
     const bool sets_password = replaces_password || rows->empty() || rows->front().at(0) != "t";
     Result<void> enabled = primary.execute(

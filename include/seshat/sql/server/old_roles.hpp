@@ -18,11 +18,12 @@ namespace seshat::sql_server {
 
 // Begins a query, and defines these tables:
 //   creators   see postgres::kCreatorsQuery
-//   own        the roles seshat_*, apart from those that users have created
+//   own        the roles seshat_*, apart from those that users could have named
 //   old_roles  the marked roles, and all that they have created
 [[nodiscard]] inline std::string with_old_roles() {
   return "WITH RECURSIVE creators AS " + std::string(postgres::kCreatorsQuery) + R"sql(,
-  own AS (SELECT oid AS id, rolname AS name FROM pg_authid WHERE rolname ~ '^seshat_' AND oid NOT IN (SELECT id FROM creators)),
+  own AS (SELECT oid AS id, rolname AS name FROM pg_authid WHERE rolname ~ '^seshat_' AND oid NOT IN (SELECT id FROM creators WHERE creator < id)
+    AND (rolname = 'seshat_keys' OR oid NOT IN (SELECT roleid FROM pg_auth_members WHERE admin_option))),
   old_roles AS (
     SELECT member AS id, rolcanlogin OR name = 'seshat_groups' AS is_unlocked
       FROM pg_auth_members JOIN pg_authid r ON r.oid = member JOIN own ON own.id = roleid

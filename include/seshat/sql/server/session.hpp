@@ -644,6 +644,7 @@ inline Session::MaybeFatalError Session::authorize() {
   database_oid_ = rights->database_oid;
   Result<void> database_prepared =
       primary_services_->outbox.scan_for_pending_commands(database_oid_);
+  if (rights->is_superuser) database_prepared = {};  // the administrator must be able to mend it
   if (database_prepared && !primary_services_->is_database_accepted(database_oid_))
     database_prepared = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
   return database_prepared ? MaybeFatalError()
@@ -716,10 +717,9 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
     return ReplyKind::kReadOnlyError;
   if (type == 'E' && !postgres::explain_blocked_change(reply.body()).empty())
     return ReplyKind::kBlockedChange;
-  if (const std::string_view sqlstate =
-          type == 'E' ? pgwire::find_error_field(reply.body(), 'C') : "";
-      (sqlstate.starts_with("42") || sqlstate == "3F000") &&
-      reply.body().find("seshat") != std::string_view::npos)
+  constexpr std::string_view kMissingOrDenied = "3F000 42501 42703 42883 42P01";
+  if (type == 'E' && reply.body().find("seshat") != std::string_view::npos &&
+      kMissingOrDenied.find(pgwire::find_error_field(reply.body(), 'C')) != std::string_view::npos)
     return ReplyKind::kPossibleDamage;
   if (type == 'N' && pgwire::find_error_field(reply.body(), 'R') == "SyncRepWaitForLSN")
     return ReplyKind::kEarlyCommit;
