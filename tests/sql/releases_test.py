@@ -315,7 +315,8 @@ def test_users_of_the_last_release(start_cluster, has_administrator):
     contains(refusal(node, "CREATE ROLE another", user="shop", dbname="shop", password=PASSWORD), "permission denied")
     node.sql("REVOKE seshat_operator FROM ops", **ADMIN)
     node.sql("SELECT", user="ops", dbname="template1", password=PASSWORD)
-    same(node.count("repaired"), 0)
+    repairs = [line.split("repaired")[1] for line in node.log.read_text().splitlines() if "repaired" in line]
+    same(sorted(repairs), sorted({each for each in repairs if "the schema" in each}))  # its tables change their owner, once
 
 
 if __name__ == "__main__":
