@@ -30,7 +30,7 @@ class Administrator {
   [[nodiscard]] Result<void> maintain(postgres::Connection& primary) {
     if (password_.empty()) return {};
     if (hash_.empty()) {
-      const Result<void> applied =
+      Result<void> applied =
           postgres::in_transaction(primary, [&] { return apply_if_new(primary); });
       if (!applied) hash_.clear();
       if (!applied) return applied;

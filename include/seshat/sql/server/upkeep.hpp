@@ -56,8 +56,8 @@ class Upkeep {
     Result<void> result;
     if (!connection_) {
       auto opened = postgres::open_control_connection(home_, &sqlstate);
-      if (opened) connection_ = *std::move(opened);
       if (!opened) result = opened.error();
+      if (opened) connection_ = *std::move(opened);
     }
     if (connection_) {
       result = postgres::repair_roles_and_databases(*connection_, logger_);
