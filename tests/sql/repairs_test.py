@@ -102,7 +102,7 @@ def test_a_damaged_schema(start_cluster):
     restart = lambda: (node.stop(signal.SIGTERM), node.start(), await_service(cluster))  # noqa: E731
     restart()
     same(node.count("repaired"), 0)
-    for statements in [*SCHEMA[-2:0:-1], ["DROP TRIGGER take_turn ON public.seshat_outbox"], SCHEMA[0], ROLES[0]]:
+    for statements in [*SCHEMA[-2:0:-1], ["DROP TRIGGER take_turn ON public.seshat_outbox"], SCHEMA[0], ROLES[1]]:
         node.try_sql(*[each.format(n=next(NUMBERS)) for each in statements], **APP)
     node.try_sql("SELECT seshat.get('text')", **APP)
     await_service(cluster)
