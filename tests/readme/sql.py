@@ -105,3 +105,4 @@ def use_the_administrator(reader):
     reader.run(f"{PSQL} -U postgres -v ON_ERROR_STOP=1", keys=script, env={"PGPASSWORD": "change-me"})
     reader.run(f"{PSQL} -U shop -Atc \"SELECT seshat.get('none') IS NULL\"", env={"PGPASSWORD": "mine"}, prints=r"\At$")
     reader.run(f"{PSQL} -U app -c 'CREATE TABLE mine ()'", env={"PGPASSWORD": "mine"})
+    reader.type("seshat sql reader", {"NAME": "report", "DATABASE": "shop"}, prints='CREATE USER "report"', exit_code=1)
