@@ -442,7 +442,7 @@ TEST_CASE("a user: --user, else the one of the URL, else default", "[cli]") {
   CHECK((by_variable->user == "ops" && by_variable->password == "pw"));
   const auto problem = problem_of("status", {"--addr", "redis://ops:s3cret@h:1/x"});
   CHECK_THAT(problem, StartsWith("--addr: must be") && !ContainsSubstring("s3cret"));
-  CHECK_THAT(problem_of("status", {"--user", ""}), StartsWith("--user needs a name"));
+  CHECK_THAT(problem_of("status", {"--user", ""}), StartsWith("--user needs a value"));
 }
 
 // The password in the configuration is that of the default user.
