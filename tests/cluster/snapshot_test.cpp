@@ -203,7 +203,7 @@ TEST_CASE("logs and memory stay bounded in a long run, and no snapshot is sent",
     CHECK(most.log_disk_bytes < sized<std::uint64_t>(2'000'000, 100'000'000));
     // The part of the log that is kept in memory, and data on the way to disks and nodes.
     CHECK(most.log_memory_bytes < 16'000'000 + 24'000'000);
-    CHECK(most.anonymous_mb < static_cast<double>(memory_mb));
+    CHECK(most.anonymous_mb < 0.93 * static_cast<double>(memory_mb));
     CHECK(store_number(cluster, node, "store_snapshots_built") == 0);
     CHECK(store_number(cluster, node, "store_snapshots_received") == 0);
     CHECK(store_number(cluster, node, "store_snapshots_installed") == 0);
