@@ -15,10 +15,8 @@ from collections import Counter
 from nodes import Cluster
 from resp import Connection
 
-SETS, SAMPLES = 100, 4
-# Lets the slower follower end its round. The leader announces a commit if the last one is 5 ms old, so with a shorter
-# pause, the number of messages would depend on the speed of the disk.
-PAUSE_S = 0.008
+SETS, SAMPLES = 160, 4
+PAUSE_S = 0.002  # lets the slower follower end its round
 REST_S = 0.5  # a node counts as idle after a second
 
 

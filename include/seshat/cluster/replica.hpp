@@ -399,7 +399,7 @@ class Replica {
     return outcomes.has_value();
   }
   void finish_applied_entries(Index last_applied_index, const std::vector<Outcome>& outcomes);
-  void announce_commit_index_if_quiet();
+  void announce_commit_index();
   // Returns those log entries for which a client is still awaiting a reply.
   [[nodiscard]] AwaitedEntries awaited_entries_in(const std::vector<raft::Entry>& entries) const {
     AwaitedEntries awaited_entries{.self = raft_.id()};
@@ -518,9 +518,10 @@ class Replica {
   LeaderTransferHooks leader_transfer_hooks_;
   FindRefusedEntry find_refused_entry_;
   ApplyPauses pauses_{raft_.id()};
-  // See announce_commit_index_if_quiet()
+  // See announce_commit_index()
   Index announced_commit_index_;
   Index last_seen_commit_index_;
+  Index last_publishing_index_;
   std::uint64_t last_commit_at_ms_ = 0;
 
   std::deque<PendingProposal> pending_proposals_;       // proposals not yet applied, in index order
@@ -634,17 +635,18 @@ inline void Replica::apply(std::vector<raft::Entry> entries) {
 }
 
 // Followers learn the commit index from the next AppendEntries. Under load, that comes soon. In a
-// quiet group it would be the next heartbeat, so the leader sends one at once. A group is quiet if
-// nothing was committed for kQuietMs, before or after the last commit.
-inline void Replica::announce_commit_index_if_quiet() {
-  constexpr std::uint64_t kQuietMs = 5;
+// quiet group it would be the next heartbeat. So if no entry follows, the leader sends the index by
+// itself: at once after a script has published a message, and otherwise after kQuietMs.
+inline void Replica::announce_commit_index() {
+  constexpr std::uint64_t kQuietMs = 10;
   const Index commit_index = raft_.commit_index();
   if (!raft_.is_leader() || announced_commit_index_ == commit_index) return;
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  const bool is_quiet = now_ms >= last_commit_at_ms_ + kQuietMs;
   if (std::exchange(last_seen_commit_index_, commit_index) != commit_index)
     last_commit_at_ms_ = now_ms;
-  if (!is_quiet || commit_index != raft_.log().last_index() ||
+  const bool is_due =
+      last_publishing_index_ > announced_commit_index_ || now_ms >= last_commit_at_ms_ + kQuietMs;
+  if (!is_due || commit_index != raft_.log().last_index() ||
       without_slow_entry(commit_index) != commit_index)
     return;
   announced_commit_index_ = commit_index;
@@ -660,6 +662,7 @@ inline void Replica::finish_applied_entries(Index last_applied_index,
   for (Index index = first_applied_index; const Outcome& outcome : outcomes) {
     if (outcome.origin.node != NodeId{} && on_outcome_with_origin_)
       on_outcome_with_origin_(index, outcome);
+    if (outcome.has_published()) last_publishing_index_ = index;
     ++index;
   }
   const auto is_applied = [&](const PendingProposal& proposal) {
@@ -682,8 +685,7 @@ inline void Replica::finish_applied_entries(Index last_applied_index,
 
 inline void Replica::process_ready(bool should_hold_proposals) {
   raft_.hold_proposals(should_hold_proposals);
-  announce_commit_index_if_quiet();
-  while (raft_.has_ready()) {
+  for (announce_commit_index(); raft_.has_ready(); announce_commit_index()) {
     raft::Ready ready = raft_.take_ready(dependencies_.clock.now_ms());
     report_raft_state();
     if (has_active_listener()) report_raft_output(ready);

@@ -112,6 +112,10 @@ struct Outcome {
   [[nodiscard]] Type detail_as() const {
     return std::holds_alternative<Type>(detail) ? std::get<Type>(detail) : Type{};
   }
+  // Returns whether a script of the operation has published a message.
+  [[nodiscard]] bool has_published() const {
+    return kind != Kind::kRetry && std::holds_alternative<Index>(detail);
+  }
 
   friend bool operator==(const Outcome&, const Outcome&) = default;
 };

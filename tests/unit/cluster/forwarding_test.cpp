@@ -488,18 +488,19 @@ TEST_CASE("a reply that the link does not take is sent when it does", "[forwardi
   CHECK(read.only() == "readable");
 }
 
-TEST_CASE("followers of a quiet group learn of a commit at once, but not under load",
+TEST_CASE("followers learn of a commit at once if it has published, and else after a pause",
           "[forwarding]") {
   Three three;
   three.run_for(kTickMs);
   Recorder first, second;
   three.group.replica(three.leader).propose("first", first);
   three.settle();
-  CHECK(three.group.at(three.follower).applied.size() == 1);
-  three.group.replica(three.leader).propose("second", second);  // in the same millisecond
-  three.settle();
-  CHECK(three.group.at(three.follower).applied.size() == 1);
+  CHECK(three.group.at(three.follower).applied.empty());
   three.run_for(kTickMs);
+  CHECK(three.group.at(three.follower).applied.size() == 1);
+  three.group.at(three.leader).publishes = true;
+  three.group.replica(three.leader).propose("second", second);
+  three.settle();
   CHECK(three.group.at(three.follower).applied.size() == 2);
 }
 

@@ -76,6 +76,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
     std::vector<Outcome> outcomes;
     for (const Index index : to_report) {
       outcomes.push_back({Outcome::Kind::kInteger, static_cast<std::int64_t>(index.value)});
+      if (publishes) outcomes.back().detail = index;
     }
     const Index last = to_report.back();
     to_report.clear();
@@ -119,6 +120,7 @@ struct Node final : LogStore, Transport, Applier, SnapshotSender, LeadershipObse
   std::vector<raft::Configuration> configurations;  // that were applied
   int changes = 0;
   bool disk_stalls = false;
+  bool publishes = false;  // as if each entry were a script with a PUBLISH
   bool machine_stalls = false;
 };
 
