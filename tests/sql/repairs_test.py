@@ -150,6 +150,22 @@ def test_users_gain_nothing_from_a_repair(start_cluster):
 
 
 @pytest.mark.waits
+def test_a_prepared_transaction_keeps_no_right_of_the_last_release(start_cluster):
+    cluster = start_cluster(1, {**WITH_ADMIN, "sql.settings": "max_prepared_transactions = 1"})
+    node, outbox = cluster.primary(), "information_schema.seshat_outbox"
+    web, admin = node.add_user("web", "seshat_keys"), {**ADMIN, "dbname": "web"}
+    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner", **admin)  # as in 1.2
+    node.sql("BEGIN; TABLE seshat.outbox; PREPARE TRANSACTION 'locks the outbox'", **web)
+    node.stop(signal.SIGTERM)
+    node.start()
+    await_service(cluster)
+    node.sql("SELECT seshat.at_commit('SET', 'k', 'v')", **web)
+    same(node.redis("GET", "k"), b"v")
+    same(node.sql(f"SELECT relowner, has_table_privilege('seshat_owner', oid, 'TRIGGER') FROM pg_class WHERE oid = '{outbox}'::regclass", **admin),
+         [(10, False)])  # fmt: skip
+
+
+@pytest.mark.waits
 def test_a_trigger_that_is_older_than_its_right(start_cluster):
     """its error brings the schema, also after a rename"""
     node = start_cluster(1, WITH_ADMIN).primary()

@@ -147,7 +147,8 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
   const auto languages = connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'");
   if (!languages) return languages.error();
   if (languages->empty()) return {};
-  return in_transaction(connection, [&] { return connection.execute(kAdjustPrivilegesSql); });
+  return in_transaction(connection,
+                        [&] { return connection.execute(with_own_objects(kAdjustPrivilegesSql)); });
 }
 
 // Adjusts the privileges in template0 unless that was done. Any user can copy that database.

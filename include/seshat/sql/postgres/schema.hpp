@@ -39,7 +39,7 @@ CREATE DATABASE keys ALLOW_CONNECTIONS false STRATEGY file_copy;
 // superuser grants a role's creator the ADMIN option and nothing else.
 inline constexpr std::string_view kCreatorsQuery =
     R"sql((SELECT member AS creator, roleid AS id FROM pg_auth_members m
-  WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
+  WHERE admin_option AND grantor = 10 AND to_jsonb(m) @> '{"set_option": false, "inherit_option": false}'))sql";
 
 // Subquery for the oids of the members of plpgsql that PostgreSQL has not put there. Only the
 // owner of plpgsql can add members.
@@ -253,11 +253,19 @@ inline constexpr std::string_view kDescribeSchemaQuery =
   return false;
 }
 
-// Idempotent script that takes two rights from users:
+// Idempotent script that takes three rights from users:
 // - With pg_logical_emit_message(), they could write a WAL record of over 1 GB, which PostgreSQL 15
 //   can't replay. This change is recorded in pg_init_privs, so that pg_dump leaves it out.
 // - Release 1.1 let the database's owner drop extensions that it could not create again.
-inline constexpr std::string_view kAdjustPrivilegesSql = R"sql(DO $$ DECLARE id regprocedure; BEGIN
+// - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
+//   ALTER TABLE would wait for a user's locks, so this changes the catalog.
+inline constexpr std::string_view kAdjustPrivilegesSql =
+    R"sql(DO $$ DECLARE id regprocedure; t regclass; BEGIN
+  FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
+    EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
+    UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
+    UPDATE pg_shdepend SET deptype = 'a' WHERE objid = t AND deptype = 'o' AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database());
+  END LOOP;
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
