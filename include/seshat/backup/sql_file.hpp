@@ -29,9 +29,6 @@
 namespace seshat::backup {
 
 inline constexpr std::string_view kSqlBackupFileSuffix = ".sql.tar";
-// In release 1.0, `seshat restore` left a tar file with this name in the directory `sql`. A node
-// that finds this file creates its SQL database from it.
-inline constexpr std::string_view kRestoredSqlFileName = "restored.tar";
 // Name of the last file in the tar archive of an SQL backup. That file holds the checksum.
 inline constexpr std::string_view kSqlTrailerFileName = "seshat-backup";
 // Name of the first file in an SQL backup. The file says where the backup's WAL begins: a folder of

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/sql/postgres/data_directory_builder.hpp - makes this node's copy of the database.
 //
-//   create   runs initdb, or unpacks a backup left by `seshat restore` of Seshat 1.0
+//   create   runs initdb
 //   clone    runs pg_basebackup against the leader's server
 //   rewind   runs pg_rewind on a duplicate of the old copy; it fetches only what has diverged
 //
@@ -32,14 +32,12 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/backup/sql_file.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/sql/group.hpp"
 #include "seshat/sql/postgres.hpp"
-#include "seshat/sql/postgres/backup_unpacker.hpp"
 #include "seshat/sql/postgres/connection.hpp"
 #include "seshat/sql/postgres/home.hpp"
 #include "seshat/sql/postgres/installation.hpp"
@@ -97,10 +95,7 @@ class DataDirectoryBuilder {
   [[nodiscard]] Result<Lsn> make_data_directory() {
     const CopyMethod method = copy_plan_.method;
     if (method == CopyMethod::kCreate) {
-      const Result<void> create_result = home_.contains(backup::kRestoredSqlFileName)
-                                             ? unpack_restored_backup()
-                                             : create_with_initdb();
-      home_.remove_all("next/" + std::string(backup::kWalOriginFileName));
+      const Result<void> create_result = create_with_initdb();
       const Result<void> synced =
           create_result ? run_program("initdb", {"--sync-only", pgdata_option()}) : create_result;
       return synced ? Result<Lsn>(0) : synced.error();
@@ -144,19 +139,6 @@ class DataDirectoryBuilder {
     };
     return postgres::run_program(
         home_, {std::move(arguments), std::move(stdin_file), -1, log_output_line}, is_cancelled_);
-  }
-
-  [[nodiscard]] Result<void> unpack_restored_backup() {
-    BackupUnpacker unpacker(home_, "next");
-    const FileHandle file = home_.open_file(backup::kRestoredSqlFileName, O_RDONLY);
-    for (std::string chunk(1 << 20, '\0'); !is_cancelled_;) {
-      const ssize_t size = ::read(file.fd(), chunk.data(), chunk.size());
-      if (size < 0) return error_from_errno("the restored backup can't be read");
-      if (size == 0) return unpacker.finish();
-      Result<void> added = unpacker.add({chunk.data(), static_cast<std::size_t>(size)});
-      if (!added) return added;
-    }
-    return Error{"it was cancelled"};
   }
 
   // Creates a new database with initdb. Uses the C collation, because

@@ -194,9 +194,6 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
 
   // Only the supervisor thread uses the members from here to the next blank line.
   std::shared_ptr<PrimaryServices> primary_services_;
-  // Whether the SQL backup file that `seshat restore` may have left on disk still has to be
-  // deleted.
-  bool should_remove_restored_file_ = true;
   // The names of the locales installed on this machine, separated by spaces.
   std::string installed_locales_;
   std::uint64_t next_locale_scan_at_ms_ = 0;
@@ -381,8 +378,6 @@ inline void Service::step_supervisor(sql::PostgresSupervisor& supervisor,
   publish_status();
   if (old_primary_services) old_primary_services->outbox.stop();
   admin_commands_.drop_idle_backups();
-  if (report.admits_clients && std::exchange(should_remove_restored_file_, false))
-    home_.remove_all(backup::kRestoredSqlFileName);
 }
 
 inline void Service::add_installation_to_report(sql::PostgresReport& report,
