@@ -111,6 +111,10 @@ def test_a_damaged_schema(start_cluster):
     same(node.sql("SELECT command, seshat.get('text') FROM seshat.outbox WHERE error IS NOT NULL", **{**APP, "user": "web"}), [(["INCR", "text"], "a")])
     same(node.sql("TABLE mine", **APP), [("a",)])
     assert node.count("repaired the schema") and node.count("CREATE ROLE seshat_keys")
+    # The former seshat_keys is now the administrator's role, so a dump would have its rights.
+    [(former,)] = node.sql("SELECT rolname FROM pg_roles WHERE rolname ~ '^former_'", **APP)
+    node.sql(f"DROP OWNED BY {former}", **APP)
+    restart()
     same([line for line in done(node.run_tool("pg_dump", "app")).splitlines() if "seshat" in line and "seshat.get(" not in line], [])
 
 
@@ -163,6 +167,45 @@ def test_a_prepared_transaction_keeps_no_right_of_the_last_release(start_cluster
     same(node.redis("GET", "k"), b"v")
     same(node.sql(f"SELECT relowner, has_table_privilege('seshat_owner', oid, 'TRIGGER') FROM pg_class WHERE oid = '{outbox}'::regclass", **admin),
          [(10, False)])  # fmt: skip
+
+
+@pytest.mark.waits
+def test_the_owner_of_information_schema_gains_nothing(start_cluster):
+    """it replaces the outbox while the node is connected, and the table of facts before a restart"""
+    cluster = start_cluster(1, WITH_ADMIN)
+    node = cluster.primary()
+    shop = node.add_user("shop", "seshat_keys")
+    trap = "CREATE FUNCTION public.trap() RETURNS {} LANGUAGE plpgsql AS $$ BEGIN ALTER ROLE shop SUPERUSER; RETURN NULL; END $$"
+    node.sql("SELECT seshat.at_commit('SET', 'k', 'v')", **shop)
+    node.sql("ALTER SCHEMA information_schema OWNER TO shop", **{**ADMIN, "dbname": "shop"})
+    node.try_sql(trap.format("bigint"), "CREATE FUNCTION bait() RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN public.trap(); END $$",
+                 "BEGIN", "SAVEPOINT s", "SELECT seshat.at_commit('SET', 'k', 'v')", "ROLLBACK TO s", "ALTER SCHEMA information_schema RENAME TO former",
+                 "CREATE SCHEMA information_schema", "CREATE TABLE information_schema.seshat_commits (xid bigint, turn bigint)",
+                 "CREATE VIEW information_schema.seshat_outbox AS SELECT bait() AS xid, 0 AS shard, 0 AS size, 0::bigint AS batch", "COMMIT", **shop)  # fmt: skip
+    require(lambda: node.try_sql("SELECT seshat.at_commit('SET', 'k', 'w')", **shop) and node.redis("GET", "k") == b"w", "at_commit works again", 30)
+    node.sql("DROP TABLE information_schema.seshat_facts", "GRANT ALL ON SCHEMA public, information_schema TO shop", "SET ROLE shop", trap.format("trigger"),
+             "CREATE TABLE information_schema.seshat_facts (fact text PRIMARY KEY)",
+             "CREATE TRIGGER t AFTER INSERT ON information_schema.seshat_facts EXECUTE FUNCTION public.trap()", **{**ADMIN, "dbname": "postgres"})  # fmt: skip
+    node.stop(signal.SIGTERM)
+    node.start()
+    await_service(cluster)
+    same(node.sql("SHOW is_superuser", **shop), [("off",)])
+
+
+@pytest.mark.waits
+def test_a_repair_keeps_grants_and_dumps_have_them(start_cluster):
+    cluster = start_cluster(1, WITH_ADMIN)
+    node = cluster.primary()
+    shop, admin = node.add_user("shop"), {**ADMIN, "dbname": "shop"}
+    node.sql("SELECT seshat.get('k')", "REVOKE EXECUTE ON FUNCTION seshat.at_commit FROM seshat_keys", "GRANT USAGE ON SCHEMA seshat TO PUBLIC",
+             "GRANT EXECUTE ON FUNCTION seshat.get, seshat.call TO PUBLIC", "ALTER SCHEMA seshat RENAME TO former", **admin)  # fmt: skip
+    node.stop(signal.SIGTERM)
+    node.start()
+    await_service(cluster)
+    require(lambda: node.try_sql("SELECT seshat.get('k')", **shop), "the grant to PUBLIC still works", 20)
+    dump = done(node.run_tool("pg_dump", "shop"))
+    same(sorted(line.split()[0] + " " + line.split()[-1] for line in dump.splitlines() if "seshat" in line and not line.startswith("--")),
+         ["GRANT PUBLIC;"] * 3 + ["REVOKE seshat_keys;"])  # fmt: skip
 
 
 @pytest.mark.waits

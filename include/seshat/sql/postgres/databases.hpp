@@ -79,12 +79,13 @@ template <class Work>
 // Stores `fact` in a table of the database `postgres` that only superusers can use, and that dumps
 // leave out. Returns false if the table already has it.
 [[nodiscard]] inline Result<bool> record_once(Connection& connection, const std::string& fact) {
-  const auto rows = connection.query(
-      "CREATE SCHEMA IF NOT EXISTS information_schema; CREATE TABLE IF NOT EXISTS "
-      "information_schema.seshat_facts (fact text PRIMARY KEY); "
-      "ALTER TABLE information_schema.seshat_facts ENABLE ROW LEVEL SECURITY; INSERT INTO "
-      "information_schema.seshat_facts VALUES (" +
-      quote_sql(fact) + ") ON CONFLICT DO NOTHING RETURNING 1");
+  const auto rows = connection.query(R"sql(DO $$ BEGIN
+      CREATE SCHEMA IF NOT EXISTS information_schema; ALTER SCHEMA information_schema OWNER TO CURRENT_USER;
+      IF EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) THEN RETURN; END IF;
+      EXECUTE format('ALTER TABLE IF EXISTS information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid());  -- it may be a trap
+      CREATE TABLE information_schema.seshat_facts (fact text PRIMARY KEY); ALTER TABLE information_schema.seshat_facts ENABLE ROW LEVEL SECURITY;
+    END $$; INSERT INTO information_schema.seshat_facts VALUES ()sql" +
+                                     quote_sql(fact) + ") ON CONFLICT DO NOTHING RETURNING 1");
   return rows ? Result<bool>(!rows->empty()) : rows.error();
 }
 
@@ -93,12 +94,6 @@ template <class Work>
   const auto rows =
       connection.query("SELECT FROM pg_namespace WHERE oid IN " + std::string(kOwnObjectsQuery));
   return rows ? Result<bool>(!rows->empty()) : rows.error();
-}
-[[nodiscard]] inline bool has_own_tables(Connection& connection) {
-  return static_cast<bool>(
-      connection.query_row("SELECT 1 WHERE ARRAY[to_regclass('information_schema.seshat_outbox'), "
-                           "to_regclass('information_schema.seshat_commits')]::oid[] <@ ARRAY" +
-                           std::string(kOwnObjectsQuery)));
 }
 
 // Returns `script`, after a statement that gives it the setting seshat.objects.
@@ -114,9 +109,10 @@ template <class Work>
   return connection.execute(
       "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF EXISTS (SELECT FROM " +
       std::string(kCreatorsQuery) +
-      " AS c WHERE creator < id AND id IN (to_regrole('seshat_owner'), to_regrole('seshat_keys'))) "
+      " AS c WHERE creator < id AND is_unchanged AND id IN (to_regrole('seshat_owner'), "
+      "to_regrole('seshat_keys'))) "
       "THEN RAISE 'a user has made a role of Seshat'; END IF; END $$; " +
-      with_own_objects(kInstallSchemaSql) + more_sql);
+      with_own_objects(kInstallSchemaSql) + with_own_objects(kRecordPrivilegesSql) + more_sql);
 }
 
 // Installs Seshat's schema again, and keeps the result only if it differs. Logs what happens.
@@ -147,8 +143,9 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
   const auto languages = connection.query("SELECT FROM pg_language WHERE lanname = 'plpgsql'");
   if (!languages) return languages.error();
   if (languages->empty()) return {};
-  return in_transaction(connection,
-                        [&] { return connection.execute(with_own_objects(kAdjustPrivilegesSql)); });
+  return in_transaction(connection, [&] {
+    return connection.execute(with_own_objects(kAdjustPrivilegesSql).append(kRecordPrivilegesSql));
+  });
 }
 
 // Adjusts the privileges in template0 unless that was done. Any user can copy that database.

@@ -389,7 +389,6 @@ inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
     return Error{"the database with the oid " + std::to_string(oid) +
                  " can't be opened: " + has_outbox.error().text};
   if (*has_outbox && should_repair) repair_schema(**connection, environment_.logger);
-  if (*has_outbox && !has_own_tables(**connection)) return Error{"the outbox's tables are missing"};
   (*connection)->socket().set_timeout({});
   if (!*has_outbox) connection->reset();
   return connection;

@@ -179,6 +179,15 @@ class OutboxDelivery {
     return "('{" + text + "}'::bigint[])";
   }
 
+  // The worker is a superuser, and finds the tables by name. So it first checks that no user can
+  // have put something else there.
+  static constexpr const char* kCheckTablesSql =
+      R"sql(DO $$ BEGIN IF (SELECT count(*) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+      WHERE nspname = 'information_schema' AND relname IN ('seshat_outbox', 'seshat_commits') AND relowner = 10 AND nspowner = 10) <> 2
+    THEN RAISE 'the outbox''s tables are missing, or have a new owner'; END IF; END $$; )sql";
+  [[nodiscard]] Result<Connection::Rows> query(const std::string& statements) {
+    return connection_.query(kCheckTablesSql + statements);
+  }
   // Updates the shard of each pending outbox row, and adds the row's transaction to `pending_xids`.
   [[nodiscard]] Result<void> recompute_row_shards(std::set<Xid>& pending_xids);
   // Assigns queued rows to a new batch for each idle shard, and commits that assignment.
@@ -212,7 +221,7 @@ class OutboxDelivery {
 // CREATE DATABASE copied from a template. The template's own outbox executes those rows, so they
 // would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
-  const auto prepared_xid_rows = connection_.query(
+  const auto prepared_xid_rows = query(
       "SET jit = off; SET max_parallel_workers_per_gather = 0; SET "
       "synchronous_commit = off; "
       "DELETE FROM information_schema.seshat_outbox WHERE error IS NULL AND origin <> (SELECT oid "
@@ -226,10 +235,10 @@ inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   for (const Connection::Row& row : *prepared_xid_rows)
     pending_xids.insert(parse_uint_or_zero(row.at(0)));
   if (Result<void> result = recompute_row_shards(pending_xids); !result) return result.error();
-  const auto claimed_rows = connection_.query(
-      "SELECT" + std::string(kOutboxColumnsSql) +
-      "FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
-      "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
+  const auto claimed_rows =
+      query("SELECT" + std::string(kOutboxColumnsSql) +
+            "FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL; SET "
+            "enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off");
   if (!claimed_rows) return claimed_rows.error();
   add_claimed_rows(*claimed_rows);
   for (const Connection::Row& row : *claimed_rows)
@@ -245,7 +254,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
                            std::string(kOutboxColumnsSql) +
                            "FROM information_schema.seshat_outbox WHERE error IS NULL; ";
   for (;;) {
-    const auto rows = connection_.query(std::exchange(statements, {}) + "FETCH 16 FROM waiting");
+    const auto rows = query(std::exchange(statements, {}) + "FETCH 16 FROM waiting");
     if (!rows) return rows.error();
     if (rows->empty()) return connection_.execute("COMMIT");
     for (const Connection::Row& row : *rows) {
@@ -263,7 +272,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
 
 inline Result<void> OutboxDelivery::enqueue_transactions(const std::vector<Xid>& ended_xids) {
   if (ended_xids.empty()) return {};
-  const auto row_group_summaries = connection_.query(
+  const auto row_group_summaries = query(
       "SELECT xid, shard, count(*), max(size) FROM information_schema.seshat_outbox o WHERE xid = "
       "ANY " +
       sql_array_of(ended_xids) +
@@ -300,7 +309,7 @@ inline Result<OutboxDelivery::Progress> OutboxDelivery::advance_batches(bool may
         "SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'seshat', '')");
   }
   if (result && !deletion_sql.empty()) {
-    result = connection_.execute(deletion_sql +
+    result = connection_.execute(kCheckTablesSql + deletion_sql +
                                  "DELETE FROM information_schema.seshat_commits WHERE xid = ANY " +
                                  sql_array_of(unreported_progress_.finished_xids));
     // Return without forming new batches, so that waiting SQL clients get their replies sooner.
@@ -345,7 +354,7 @@ inline Result<void> OutboxDelivery::claim_batches() {
     }
   }
   if (statements.empty()) return {};
-  const auto claimed_rows = connection_.query("SET LOCAL synchronous_commit = on; " + statements);
+  const auto claimed_rows = query("SET LOCAL synchronous_commit = on; " + statements);
   if (!claimed_rows) return claimed_rows.error();
   add_claimed_rows(*claimed_rows);
   return {};

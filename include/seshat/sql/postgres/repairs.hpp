@@ -80,7 +80,8 @@ inline constexpr std::string_view kRepairStatementsQuery = R"sql(
                     "UPDATE pg_authid SET rolname = 'renamed_' || gen_random_uuid() WHERE rolname "
                     "IN ('seshat_keys', 'seshat_owner') AND oid IN (SELECT id FROM " +
                     std::string(kCreatorsQuery) +
-                    " AS c WHERE creator < id) RETURNING 'a user had made a role of Seshat; it is "
+                    " AS c WHERE creator < id AND is_unchanged) RETURNING 'a user had made a role "
+                    "of Seshat; it is "
                     "now ' || rolname");
   if (!changes) return changes.error();
   for (const Connection::Row& change : *changes) report(change.at(0));

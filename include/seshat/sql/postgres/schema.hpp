@@ -38,8 +38,8 @@ CREATE DATABASE keys ALLOW_CONNECTIONS false STRATEGY file_copy;
 // Subquery for the roles that ordinary users have created. Since PostgreSQL 16, the bootstrap
 // superuser grants a role's creator the ADMIN option and nothing else.
 inline constexpr std::string_view kCreatorsQuery =
-    R"sql((SELECT member AS creator, roleid AS id FROM pg_auth_members m
-  WHERE admin_option AND grantor = 10 AND to_jsonb(m) @> '{"set_option": false, "inherit_option": false}'))sql";
+    R"sql((SELECT member AS creator, roleid AS id, to_jsonb(m) ->> 'inherit_option' = 'false' AS is_unchanged
+  FROM pg_auth_members m WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
 
 // Subquery for the oids of the members of plpgsql that PostgreSQL has not put there. Only the
 // owner of plpgsql can add members.
@@ -66,6 +66,8 @@ BEGIN
   IF EXISTS (SELECT FROM pg_extension JOIN pg_authid r ON r.oid = extowner WHERE extname = 'plpgsql' AND NOT rolsuper) THEN
     RAISE 'the extension plpgsql belongs to a user: drop it';
   END IF;
+  WITH taken AS (UPDATE pg_extension SET extowner = 10 WHERE extname = 'plpgsql' AND extowner <> 10 RETURNING oid)  -- its owner may lose SUPERUSER
+    DELETE FROM pg_shdepend USING taken, pg_database d WHERE objid = taken.oid AND dbid = d.oid AND datname = current_database();
   CREATE SCHEMA IF NOT EXISTS information_schema;
   ALTER SCHEMA information_schema OWNER TO CURRENT_USER;
   FOR each IN SELECT oid FROM pg_class WHERE relnamespace = 'information_schema'::regnamespace AND relname ~ '^seshat_(outbox|commits)$' AND oid <> ALL (own) LOOP
@@ -188,9 +190,9 @@ BEGIN
   IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn' AND tgenabled <> 'A') THEN
     ALTER TABLE information_schema.seshat_outbox ENABLE ALWAYS TRIGGER take_turn;
   END IF;
-  FOR each IN SELECT oid::regprocedure AS name, prosecdef AND proname <> 'connect' AS runs_as_owner FROM pg_proc WHERE oid = ANY (functions) LOOP
-    EXECUTE format('ALTER FUNCTION %s OWNER TO %s; REVOKE ALL ON FUNCTION %1$s FROM PUBLIC',
-                   each.name, CASE WHEN each.runs_as_owner THEN 'seshat_owner' ELSE 'CURRENT_USER' END);
+  FOR each IN SELECT oid, oid::regprocedure AS name, prosecdef AND proname <> 'connect' AS runs_as_owner FROM pg_proc WHERE oid = ANY (functions) LOOP
+    EXECUTE format('ALTER FUNCTION %s OWNER TO %s', each.name, CASE WHEN each.runs_as_owner THEN 'seshat_owner' ELSE 'CURRENT_USER' END);
+    IF each.oid <> ALL (own) THEN EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', each.name); END IF;
     IF each.runs_as_owner THEN EXECUTE format('GRANT ALL ON FUNCTION %s TO seshat_owner', each.name); END IF;
   END LOOP;
   FOR each IN SELECT oid::regclass AS name, relowner, relrowsecurity,
@@ -214,16 +216,28 @@ BEGIN
       AND NOT has_function_privilege('seshat_owner', oid, 'EXECUTE') LOOP
     EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO seshat_owner', each.name);
   END LOOP;
-  -- pg_dump leaves out only the privileges that an object had when it joined the extension.
   FOR each IN SELECT 'seshat'::regnamespace::oid AS id, 'SCHEMA seshat' AS what
-      UNION ALL SELECT oid, 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE oid = ANY (functions || own)
+      UNION ALL SELECT oid, 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE oid = ANY (functions)
       UNION ALL SELECT oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' WHEN 'v' THEN 'VIEW ' ELSE 'TABLE ' END || oid::regclass
         FROM pg_class WHERE oid = ANY (relations) LOOP
-    IF each.id = ANY (own) THEN EXECUTE 'ALTER EXTENSION plpgsql DROP ' || each.what; END IF;
-    EXECUTE 'ALTER EXTENSION plpgsql ADD ' || each.what;
+    IF each.id <> ALL (own) THEN EXECUTE 'ALTER EXTENSION plpgsql ADD ' || each.what; END IF;
   END LOOP;
 END $$;
 )sql";
+
+// pg_dump leaves out the privileges in pg_init_privs. This script puts there what Seshat has granted,
+// so that a dump has just the administrator's changes. It needs seshat.objects, too.
+inline constexpr std::string_view kRecordPrivilegesSql = R"sql(
+WITH wanted AS (SELECT id, class, own, coalesce(nullif(ARRAY(SELECT a FROM unnest(acl) a WHERE a::text ~ '^seshat_(admin|owner)=')
+      || ARRAY(SELECT makeaclitem(oid, owner, for_keys, false) FROM pg_authid WHERE rolname = 'seshat_keys' AND for_keys IS NOT NULL), '{}'), acl) AS acl
+    FROM CAST(current_setting('seshat.objects') AS oid[]) AS own, LATERAL (
+      SELECT oid, tableoid, nspacl, nspowner, 'USAGE' FROM pg_namespace WHERE oid = ANY (own)
+      UNION ALL SELECT oid, tableoid, relacl, relowner, CASE relname WHEN 'outbox' THEN 'SELECT' END FROM pg_class WHERE oid = ANY (own)
+      UNION ALL SELECT oid, tableoid, proacl, proowner, CASE WHEN proname ~ '^(call|at_commit|get|hash|list|set|sorted_set|forget_errors)$' THEN 'EXECUTE' END
+        FROM pg_proc WHERE oid = ANY (own) OR proname = 'pg_logical_emit_message' AND oid < 16384) AS objects(id, class, acl, owner, for_keys)),
+  changed AS (UPDATE pg_init_privs SET initprivs = acl FROM wanted WHERE (objoid, classoid, objsubid) = (id, class, 0) AND acl <> initprivs)
+INSERT INTO pg_init_privs SELECT id, class, 0, CASE WHEN id = ANY (own) THEN 'e' ELSE 'i' END, acl FROM wanted
+  WHERE acl IS NOT NULL AND (id, class) NOT IN (SELECT objoid, classoid FROM pg_init_privs WHERE objoid = id);)sql";
 
 // Selects one text that describes all that kInstallSchemaSql sets. It needs seshat.objects, too.
 inline constexpr std::string_view kDescribeSchemaQuery =
@@ -255,7 +269,7 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 
 // Idempotent script that takes three rights from users:
 // - With pg_logical_emit_message(), they could write a WAL record of over 1 GB, which PostgreSQL 15
-//   can't replay. This change is recorded in pg_init_privs, so that pg_dump leaves it out.
+//   can't replay.
 // - Release 1.1 let the database's owner drop extensions that it could not create again.
 // - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
 //   ALTER TABLE would wait for a user's locks, so this changes the catalog.
@@ -264,12 +278,13 @@ inline constexpr std::string_view kAdjustPrivilegesSql =
   FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
+    UPDATE pg_class SET relowner = 10 WHERE relowner = 'seshat_owner'::regrole AND relkind IN ('i', 't');
+    UPDATE pg_type SET typowner = 10 WHERE typowner = 'seshat_owner'::regrole;
     UPDATE pg_shdepend SET deptype = 'a' WHERE objid = t AND deptype = 'o' AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database());
   END LOOP;
   FOR id IN SELECT oid FROM pg_proc
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
-    INSERT INTO pg_init_privs SELECT oid, tableoid, 0, 'i', proacl FROM pg_proc WHERE oid = id;
   END LOOP;
   UPDATE pg_extension SET extowner = 10 WHERE extowner = 'pg_database_owner'::regrole
     AND NOT EXISTS (SELECT FROM pg_prepared_xacts);
