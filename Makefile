@@ -64,7 +64,7 @@ CCACHE       ?= $(shell command -v ccache || true)
 
 # ---- Sources -------------------------------------------------------------------------------------
 
-HEADERS       := $(sort $(wildcard include/seshat/*.hpp include/seshat/*/*.hpp include/seshat/*/*/*.hpp))
+HEADERS       := $(sort $(shell find include -name '*.hpp'))
 # The headers that promise it. scripts/check-layers reads the same promise.
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
 # In this order, two processors finish at about the same time.
@@ -187,7 +187,7 @@ LAZY_GC    := $(if $(CLANG)$(LIMITED),,$(if $(AMPLE),--param ggc-min-heapsize=15
 
 objects  = $(patsubst %,$(B)/%.o,$(basename $(1)))
 PROTO_HDR := $(GEN)/seshat/format/proto.hpp
-RAFT_PAGE := $(GEN)/seshat/admin/page
+RAFT_PAGE := $(GEN)/seshat/add_ons/http/page
 RAFT_TYPES := $(GEN)/raft_types.inc
 GEN_HDRS := $(PROTO_HDR) $(RAFT_TYPES) $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
@@ -344,7 +344,7 @@ $(PROTO_HDR): proto/seshat.proto proto/seshat.options scripts/build-proto
 	@scripts/build-proto $(NANOPB) $@
 
 # The page that shows Raft at work: as a file, and as a header. It quotes raft.hpp.
-$(RAFT_PAGE).html $(RAFT_PAGE).hpp: scripts/build-page include/seshat/raft.hpp $(wildcard include/seshat/admin/page/*)
+$(RAFT_PAGE).html $(RAFT_PAGE).hpp: scripts/build-page include/seshat/raft.hpp $(wildcard include/seshat/add_ons/http/page/*)
 	@mkdir -p $(@D)
 	@echo "  PAGE  $@"
 	@scripts/build-page $(patsubst .%,%,$(suffix $@)) $@

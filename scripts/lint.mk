@@ -8,7 +8,7 @@ HEADER_CXX := $(or $(CLANGXX),$(CXX))
 H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 # Without Lua, the headers of script/ can't be compiled, and nothing includes them.
 CHOSEN   := $(if $(SHORT_LINT),,$(HEADERS))
-ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
+ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/add_ons/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
 # Without HTTP and Lua. The short form checks such a build together with two_units.
 CXX_PLAIN = $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON))

@@ -23,17 +23,17 @@
 #include <system_error>
 #include <vector>
 
+#include "seshat/add_ons/cli.hpp"
+#include "seshat/add_ons/sql/postgres/settings_check.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/log_queue.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/base/signals.hpp"
 #include "seshat/base/systemd.hpp"
-#include "seshat/cli.hpp"
 #include "seshat/config.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/peer/grpc_log.hpp"
 #include "seshat/server.hpp"
-#include "seshat/sql/postgres/settings_check.hpp"
 #include "seshat/version.hpp"
 
 // jemalloc reads these settings if the Makefile has linked it. They keep freed memory from piling

@@ -21,18 +21,18 @@
 
 // 2. format/: records and messages as bytes. config/: settings. backup/: backup files.
 //    collections/: hashes, lists, sets, sorted sets and streams as rows; it has no public header.
-#include "seshat/backup.hpp"              // reads and writes backups (zstd)
-#include "seshat/backup/disk_file.hpp"    // files that appear only when they are complete
+#include "seshat/add_ons/backup/disk_file.hpp"  // files that appear only when they are complete
+#include "seshat/add_ons/backup/file.hpp"       // reads and writes backups (zstd)
 #include "seshat/config.hpp"              // settings from a TOML file, the environment and flags
 #include "seshat/config/credentials.hpp"  // certificates, keys and secrets from their files
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 
 // 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
 //    script/: Lua. service/: a small Raft service for other programs; the server does not use it.
-#include "seshat/cluster/event_writer.hpp"  // reports the activity of Raft groups as events
-#include "seshat/script.hpp"                // scripts in Lua, as Redis runs them
-#include "seshat/service.hpp"               // replicates a state machine of your own
-#include "seshat/sql.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"  // reports the activity of Raft groups as events
+#include "seshat/add_ons/script/lua.hpp"         // scripts in Lua, as Redis runs them
+#include "seshat/add_ons/sql/server.hpp"
+#include "seshat/service.hpp"  // replicates a state machine of your own
 
 // 4. Keys and their commands, the disk, and the network between nodes.
 #include "seshat/kv.hpp"     // the data commands, and how log entries are applied
@@ -43,13 +43,13 @@
 #include "seshat/node.hpp"
 
 // 6. HTTP: metrics and health probes.
-#include "seshat/admin.hpp"
+#include "seshat/add_ons/http/endpoint.hpp"
 
 // 7. Redis clients.
 #include "seshat/server.hpp"
 
 // 8. Programs: the subcommands of `seshat`, and a node inside your own program.
-#include "seshat/cli.hpp"
+#include "seshat/add_ons/cli.hpp"
 #include "seshat/database.hpp"                // the embedding API: open, get, set
 #include "seshat/database/embedded_node.hpp"  // the implementation of database.hpp
 

@@ -1,8 +1,8 @@
 // A translation unit of its own, so that builds run in parallel and changes of other parts do not
 // compile it again. The code is in seshat/node.hpp.
+#include "seshat/add_ons/cli/recovery/plan.hpp"
 #include "seshat/node/open.hpp"
 #include "seshat/node/open_node.hpp"
-#include "seshat/node/recovery.hpp"
 
 namespace seshat {
 template Result<std::unique_ptr<LocalNode>> open_node<>(const Config&, const PeerSecurity&,

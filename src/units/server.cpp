@@ -1,6 +1,6 @@
 // A translation unit of its own, so that builds run in parallel and changes of other parts do not
 // compile it again. The code is in these headers.
-#include "seshat/admin/http_server.hpp"
+#include "seshat/add_ons/http/http_server.hpp"
 #include "seshat/server/open_server.hpp"
 
 namespace seshat {

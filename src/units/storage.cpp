@@ -1,7 +1,7 @@
 // A translation unit of its own, so that builds run in parallel and changes of other parts do not
-// compile it again. The code is in seshat/store.hpp and seshat/store/recovery.hpp.
+// compile it again. The code is in seshat/store.hpp and seshat/add_ons/cli/recovery/store.hpp.
+#include "seshat/add_ons/cli/recovery/store.hpp"
 #include "seshat/store.hpp"
-#include "seshat/store/recovery.hpp"
 
 namespace seshat {
 template Result<std::unique_ptr<Storage>> open_storage<>(const Config&);

@@ -34,7 +34,7 @@
 #include "history.hpp"
 #include "linearizability/checker.hpp"
 #include "linearizability/commands.hpp"
-#include "seshat/script/availability.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::tests {

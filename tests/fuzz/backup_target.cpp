@@ -10,9 +10,9 @@
 #include <string_view>
 
 #include "fuzz/target.hpp"
-#include "seshat/backup.hpp"
-#include "seshat/backup/rdb_file.hpp"
-#include "seshat/kv/dumps.hpp"
+#include "seshat/add_ons/backup/dumps.hpp"
+#include "seshat/add_ons/backup/file.hpp"
+#include "seshat/add_ons/backup/rdb_file.hpp"
 
 namespace seshat::fuzz {
 

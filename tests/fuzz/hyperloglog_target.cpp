@@ -1,6 +1,6 @@
 // An element, a line end, and a value as SET or RESTORE may have stored it. Claims: any value can
 // be read and added to; a sound one stays sound, and has the same registers in both encodings.
-#include "seshat/kv/commands/hyperloglog.hpp"
+#include "seshat/add_ons/types/hyperloglog.hpp"
 
 #include <algorithm>
 #include <memory>

@@ -11,8 +11,8 @@
 #include <vector>
 
 #include "fuzz/target.hpp"
+#include "seshat/add_ons/backup/dumps.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/dumps.hpp"
 #include "support/script_replica.hpp"
 
 namespace seshat::fuzz {

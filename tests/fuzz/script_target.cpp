@@ -5,7 +5,7 @@
 // gives the same result; and a script leaves nothing behind for the next one.
 #ifdef SESHAT_WITH_LUA
 
-#include "seshat/script/interpreter.hpp"
+#include "seshat/add_ons/script/interpreter.hpp"
 
 #include <array>
 #include <cstdint>

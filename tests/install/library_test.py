@@ -160,7 +160,7 @@ def test_exported_parts_compile(build):
 
 def test_export_has_the_generated_page_and_names_the_optional_libraries(build):
     printed = make("export", "PART=database", f"DEST={build}")
-    assert (build / "seshat/admin/page.hpp").is_file()
+    assert (build / "seshat/add_ons/http/page.hpp").is_file()
     assert set(re.findall(r"-DSESHAT_WITH_(\w+)", printed)) == {"HTTP", "LUA"}
 
 

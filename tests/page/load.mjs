@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import vm from "node:vm";
 
-const folder = new URL("../../include/seshat/admin/page/", import.meta.url);
+const folder = new URL("../../include/seshat/add_ons/http/page/", import.meta.url);
 
 export function load(...names) {
   const context = vm.createContext({ console });

@@ -11,7 +11,7 @@ import { leaderOf, runs, simulate } from "./small_raft.mjs";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 const folder = root + "build/page/";
-const page = root + "build/gen/seshat/admin/page.html";
+const page = root + "build/gen/seshat/add_ons/http/page.html";
 const chromium = findChromium();
 
 const kDesktop = { width: 1280, height: 800 };

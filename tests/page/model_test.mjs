@@ -40,7 +40,7 @@ test("a pause that has ended in time, or that of a replaced leader, is no loss o
 });
 
 test("no two scripts of the page declare the same name", () => {
-  const folder = new URL("../../include/seshat/admin/page/", import.meta.url);
+  const folder = new URL("../../include/seshat/add_ons/http/page/", import.meta.url);
   const scripts = readdirSync(folder).filter(name => name.endsWith(".js"));
   const joined = scripts.map(name => readFileSync(new URL(name, folder), "utf8")).join("\n");
   assert.doesNotThrow(() => new Script(joined));

@@ -22,8 +22,8 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script/availability.hpp"
 #include "sim/question.hpp"
 #include "sim/queues.hpp"
 #include "sim/world.hpp"

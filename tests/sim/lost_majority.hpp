@@ -9,7 +9,7 @@
 
 #include "seshat/cluster/survivor.hpp"
 #ifndef SESHAT_SEPARATE_UNITS
-#include "seshat/node/recovery.hpp"
+#include "seshat/add_ons/cli/recovery/plan.hpp"
 #endif
 #include "sim/cluster.hpp"
 #include "sim/moves/audit.hpp"

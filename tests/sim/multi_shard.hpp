@@ -18,9 +18,9 @@
 #include <vector>
 
 #include "linearizability/commands.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/format/shard_map.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script/availability.hpp"
 #include "sim/queues.hpp"
 #include "sim/retrying_clients.hpp"
 #include "sim/world.hpp"

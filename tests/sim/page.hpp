@@ -16,7 +16,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/admin/page.hpp"
+#include "seshat/add_ons/http/page.hpp"
 #include "seshat/base/log.hpp"
 #include "sim/recording.hpp"
 #include "sim/shrink.hpp"

@@ -24,8 +24,8 @@
 #include <vector>
 
 #include "linearizability/commands.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script/availability.hpp"
 #include "sim/question.hpp"
 #include "sim/world.hpp"
 

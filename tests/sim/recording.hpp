@@ -17,8 +17,8 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/cluster/event_line.hpp"
-#include "seshat/cluster/event_writer.hpp"
+#include "seshat/add_ons/http/event_line.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"
 #include "seshat/format/records.hpp"
 
 namespace seshat::sim {

@@ -31,7 +31,7 @@
 #include <vector>
 
 #include "linearizability/checker.hpp"
-#include "seshat/kv/script_runs.hpp"
+#include "seshat/add_ons/script/script_runs.hpp"
 #include "sim/administrator.hpp"
 #include "sim/checks.hpp"
 #include "sim/clients.hpp"

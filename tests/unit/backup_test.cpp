@@ -1,6 +1,6 @@
 // Backup files: what is written is read back, and no damage goes unnoticed.
-#include "seshat/backup.hpp"
-#include "seshat/backup/places.hpp"
+#include "seshat/add_ons/backup/file.hpp"
+#include "seshat/add_ons/backup/places.hpp"
 #include "seshat/base/calendar.hpp"
 
 #include <sys/stat.h>
@@ -17,7 +17,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/backup/disk_file.hpp"
+#include "seshat/add_ons/backup/disk_file.hpp"
 #include "support/catch.hpp"
 #include "support/skips.hpp"
 #include "support/temporary_dir.hpp"

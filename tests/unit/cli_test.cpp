@@ -1,6 +1,6 @@
 // The subcommands: their arguments, what they print, and how they take whatever a node answers. The
 // test is the node, on a socket of this machine.
-#include "seshat/cli.hpp"
+#include "seshat/add_ons/cli.hpp"
 
 #include <algorithm>
 #include <array>

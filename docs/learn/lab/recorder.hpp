@@ -15,8 +15,8 @@
 
 #include "checks.hpp"
 #include "cluster.hpp"
-#include "seshat/cluster/event_line.hpp"
-#include "seshat/cluster/event_writer.hpp"
+#include "seshat/add_ons/http/event_line.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"
 
 namespace lab {
 

@@ -18,7 +18,7 @@
 
 #include "checks.hpp"
 #include "cluster.hpp"
-#include "seshat/cluster/event_writer.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"
 
 namespace lab {
 

@@ -6,7 +6,7 @@
 //
 // A listener sees every phase of an entry: proposed, sent, written, on disk, committed, applied. It
 // also sees what a traced request waits for, and the Raft core's state after each step (for
-// cluster/event_writer.hpp). A listener has no influence on Raft. Events carry no timestamps, so a
+// add_ons/http/event_writer.hpp). A listener has no influence on Raft. Events carry no timestamps, so a
 // listener that needs the time reads a clock itself.
 //
 // Cost:    while `is_listening` is false, one branch for each step, and one call for each message

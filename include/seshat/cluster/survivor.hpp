@@ -3,7 +3,7 @@
 //
 //   the disk ──> SurvivingNode ── plan_recovery() ──> RecoveryPlan ──> the disk
 //
-// store/recovery.hpp (or the simulator) reads and writes the disk. node/recovery.hpp implements
+// add_ons/cli/recovery/store.hpp (or the simulator) reads and writes the disk. add_ons/cli/recovery/plan.hpp implements
 // plan_recovery().
 //
 // Threads: none inside.

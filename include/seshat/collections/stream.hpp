@@ -7,7 +7,7 @@
 // Entries and consumer groups share one collection. The first byte of a key says what an element
 // is; numbers in keys are big-endian, and numbers in values are varints:
 //
-//   01 ...  02 ...           consumer groups: see collections/consumer_groups.hpp
+//   01 ...  02 ...           consumer groups: see add_ons/types/consumer_groups.hpp
 //   03 time(8) sequence(8)   an entry: the number of its fields and values, then the size and the
 //                            bytes of each
 //

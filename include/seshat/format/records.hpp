@@ -125,7 +125,7 @@ struct AppliedState {
   std::uint32_t next_storage_number = kStandardDatabaseCount;
   // Whether this node has deleted the shard's keys because the replica moved to another node.
   bool is_replica_dropped = false;
-  bool is_importing = false;  // an import is running (kv/commands/import.hpp)
+  bool is_importing = false;  // an import is running (add_ons/backup/import_commands.hpp)
   // Number of leftover rows deleted after moving keys between shards.
   std::uint64_t purged_row_count = 0;
   ClusterVersion cluster_version = {};  // the highest cluster version in any applied entry

@@ -21,7 +21,7 @@
 //   61 ...                                        libraries of functions; see kv/function_store.hpp
 //   70 ...                                        users; see kv/users.hpp
 //   78 ...                                        state of the SQL outbox; see kv/outbox.hpp
-//   79                                            progress of an import; see kv/commands/import.hpp
+//   79                                            progress of an import; see add_ons/backup/import_commands.hpp
 //   7a, 7b ..., 7c                                ownership, locks; see kv/shards/access_state.hpp
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
@@ -59,7 +59,7 @@ inline constexpr char kExpiryRowPrefix = '\x20';
 inline constexpr char kDatabaseExpiryRowPrefix = '\x21';
 // The prefix of the rows that record when keys were last removed, for WATCH.
 inline constexpr char kLastRemovalRowPrefix = '\x30';
-// The key of the row that stores the progress of an import (kv/commands/import.hpp).
+// The key of the row that stores the progress of an import (add_ons/backup/import_commands.hpp).
 inline constexpr std::string_view kImportProgressRowKey = "\x79";
 inline constexpr std::size_t kValueRowKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.

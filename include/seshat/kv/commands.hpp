@@ -2,7 +2,7 @@
 // seshat/kv/commands.hpp - looks up the commands that access keys, by name.
 //
 //   kv/commands/string.hpp: functions, and their table ─┐
-//   kv/commands/hash.hpp                               ─┼──> command_index() ──> find({"get", "k"})
+//   add_ons/types/hash.hpp                               ─┼──> command_index() ──> find({"get", "k"})
 //   ...                                                ─┘
 //
 // To add a command, write one function and add one entry to the table in the same header
@@ -30,28 +30,28 @@ inline const Command* find(Args args) { return command_index().find(args); }
 }  // namespace seshat::kv
 
 #if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_COMMANDS_UNIT)
-#include "seshat/kv/commands/bit.hpp"
-#include "seshat/kv/commands/blocking.hpp"
-#include "seshat/kv/commands/function.hpp"
-#include "seshat/kv/commands/geo.hpp"
-#include "seshat/kv/commands/hash.hpp"
-#include "seshat/kv/commands/hash_expiry.hpp"
-#include "seshat/kv/commands/hyperloglog.hpp"
-#include "seshat/kv/commands/import.hpp"
+#include "seshat/add_ons/backup/dumps.hpp"
+#include "seshat/add_ons/backup/import_commands.hpp"
+#include "seshat/add_ons/script/function_commands.hpp"
+#include "seshat/add_ons/script/script_commands.hpp"
+#include "seshat/add_ons/types/bit.hpp"
+#include "seshat/add_ons/types/blocking.hpp"
+#include "seshat/add_ons/types/geo.hpp"
+#include "seshat/add_ons/types/hash.hpp"
+#include "seshat/add_ons/types/hash_expiry.hpp"
+#include "seshat/add_ons/types/hyperloglog.hpp"
+#include "seshat/add_ons/types/list.hpp"
+#include "seshat/add_ons/types/set.hpp"
+#include "seshat/add_ons/types/sort.hpp"
+#include "seshat/add_ons/types/sorted_set.hpp"
+#include "seshat/add_ons/types/sorted_set_algebra.hpp"
+#include "seshat/add_ons/types/stream.hpp"
+#include "seshat/add_ons/types/stream_deletion.hpp"
+#include "seshat/add_ons/types/stream_group.hpp"
+#include "seshat/add_ons/types/stream_info.hpp"
 #include "seshat/kv/commands/key.hpp"
-#include "seshat/kv/commands/list.hpp"
 #include "seshat/kv/commands/scan.hpp"
-#include "seshat/kv/commands/script.hpp"
-#include "seshat/kv/commands/set.hpp"
-#include "seshat/kv/commands/sort.hpp"
-#include "seshat/kv/commands/sorted_set.hpp"
-#include "seshat/kv/commands/sorted_set_algebra.hpp"
-#include "seshat/kv/commands/stream.hpp"
-#include "seshat/kv/commands/stream_deletion.hpp"
-#include "seshat/kv/commands/stream_group.hpp"
-#include "seshat/kv/commands/stream_info.hpp"
 #include "seshat/kv/commands/string.hpp"
-#include "seshat/kv/dumps.hpp"
 
 template <class>
 const seshat::CommandIndex& seshat::kv::command_index() {

@@ -25,12 +25,12 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/backup/record.hpp"
+#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/base/ordered_map.hpp"
-#include "seshat/script/library_function.hpp"
+#include "seshat/kv/library_function.hpp"
 
 namespace seshat {
 

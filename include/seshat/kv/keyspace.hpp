@@ -132,7 +132,7 @@ class Keyspace {
   [[nodiscard]] std::uint64_t expiry_cutoff_ms() const {
     return is_import_batch_ ? 0 : applied_state_.time_ms;
   }
-  // Marks this log entry as part of an import (kv/commands/import.hpp). No key expires while the
+  // Marks this log entry as part of an import (add_ons/backup/import_commands.hpp). No key expires while the
   // entry is applied. `database` is the only database that the import changes, or nullopt if it may
   // change any.
   void begin_import_batch(bool is_last_batch, std::optional<std::uint32_t> database) {

@@ -18,7 +18,7 @@
 #include <optional>
 #include <string>
 
-#include "seshat/backup/record.hpp"
+#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
@@ -106,7 +106,7 @@ class KeyChangeTracker {
   virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
 
-// The interface for reading backups (node/backups.hpp). Each `done` is called once, on the event
+// The interface for reading backups (add_ons/backup/service.hpp). Each `done` is called once, on the event
 // loop, perhaps before the call returns. Errors are texts for the client, such as "ERR busy: ...".
 class BackupSource {
  public:

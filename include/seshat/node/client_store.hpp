@@ -10,11 +10,11 @@
 
 #include <unistd.h>
 
+#include "seshat/add_ons/backup/service.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/config/memory_budget.hpp"
-#include "seshat/node/backups.hpp"
 #include "seshat/node/coordinator.hpp"
 #include "seshat/node/disks/guard.hpp"
 #include "seshat/node/elections.hpp"

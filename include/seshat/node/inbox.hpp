@@ -10,6 +10,7 @@
 #ifndef SESHAT_NODE_INBOX_HPP
 #define SESHAT_NODE_INBOX_HPP
 
+#include "seshat/add_ons/sql/sql_group.hpp"
 #include "seshat/base/mailbox.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/history_guard.hpp"
@@ -18,7 +19,6 @@
 #include "seshat/node/handshakes.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/node/shard_reports.hpp"
-#include "seshat/node/sql_group.hpp"
 
 namespace seshat {
 

@@ -14,6 +14,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/add_ons/backup/service.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/history.hpp"
@@ -22,7 +23,6 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/replicated_store.hpp"
-#include "seshat/node/backups.hpp"
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/disks/guard.hpp"
 #include "seshat/node/divergence_detector.hpp"

@@ -19,6 +19,7 @@
 #include <string>
 #include <string_view>
 
+#include "seshat/add_ons/sql/group.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/cluster/topology.hpp"
@@ -28,7 +29,6 @@
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/raft_recorder.hpp"
-#include "seshat/sql/group.hpp"
 
 namespace seshat {
 

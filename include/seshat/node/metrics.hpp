@@ -72,7 +72,7 @@ struct NodeMetrics {
   bool disk_paused = false;  // a leader sends this node no entries, because the disk is low
   std::uint64_t last_backup_unix_secs = 0;  // Unix time of the last backup; 0 if there was none
 
-  // The health probes in admin/pages.hpp use the remaining fields.
+  // The health probes in add_ons/http/pages.hpp use the remaining fields.
   std::string no_majority_reason;  // empty if every group has a reachable majority
   std::string not_serving_reason;  // empty if this node can serve or redirect clients
   // The number of log entries that are committed but not yet applied, summed over all shards.

@@ -11,6 +11,7 @@
 #include <string>
 #include <utility>
 
+#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
@@ -19,7 +20,6 @@
 #include "seshat/node/environment.hpp"
 #include "seshat/node/local_node.hpp"
 #include "seshat/peer/own_address.hpp"
-#include "seshat/script/availability.hpp"
 
 namespace seshat {
 

@@ -37,7 +37,12 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/admin.hpp"
+#include "seshat/add_ons/http/endpoint.hpp"
+#include "seshat/add_ons/http/http_port.hpp"
+#include "seshat/add_ons/http/live_events.hpp"
+#include "seshat/add_ons/http/trace_exporter.hpp"
+#include "seshat/add_ons/sql/server.hpp"
+#include "seshat/add_ons/sql/sql_redis_bridge.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/process.hpp"
@@ -64,17 +69,12 @@
 #include "seshat/server/commands/pubsub.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/event_loop.hpp"
-#include "seshat/server/http_port.hpp"
-#include "seshat/server/live_events.hpp"
 #include "seshat/server/pubsub/broker.hpp"
 #include "seshat/server/pubsub/key_event_setting.hpp"
 #include "seshat/server/reload.hpp"
-#include "seshat/server/sql_redis_bridge.hpp"
 #include "seshat/server/stats.hpp"
 #include "seshat/server/subscriptions.hpp"
-#include "seshat/server/trace_exporter.hpp"
 #include "seshat/server/users.hpp"
-#include "seshat/sql.hpp"
 
 namespace seshat {
 

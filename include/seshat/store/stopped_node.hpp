@@ -11,8 +11,8 @@
 // the old cluster id.
 //
 // Threads: any; the functions block on the disk, and lock the directory while they run.
-// Needs:   no RocksDB headers. The bodies are in store/recovery.hpp, which needs RocksDB, and in
-//          node/recovery.hpp.
+// Needs:   no RocksDB headers. The bodies are in add_ons/cli/recovery/store.hpp, which needs RocksDB, and in
+//          add_ons/cli/recovery/plan.hpp.
 #ifndef SESHAT_STORE_STOPPED_NODE_HPP
 #define SESHAT_STORE_STOPPED_NODE_HPP
 

@@ -16,8 +16,8 @@
 #include <string>
 #include <utility>
 
+#include "seshat/add_ons/sql/postgres.hpp"
 #include "seshat/base/bytes.hpp"
-#include "seshat/sql/postgres.hpp"
 
 namespace seshat::sql_sim {
 

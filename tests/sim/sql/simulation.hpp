@@ -26,9 +26,9 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/sql/sql_group.hpp"
+#include "seshat/add_ons/sql/supervisor.hpp"
 #include "seshat/kv/outbox.hpp"
-#include "seshat/node/sql_group.hpp"
-#include "seshat/sql/supervisor.hpp"
 #include "sim/sql/postgres_model.hpp"
 
 namespace seshat::sql_sim {

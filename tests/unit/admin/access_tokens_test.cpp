@@ -3,7 +3,7 @@
 
 #include <string>
 
-#include "seshat/admin/browser_access.hpp"
+#include "seshat/add_ons/http/browser_access.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::access_tokens_test {

@@ -1,7 +1,7 @@
 // What the page of the cluster may do in a browser.
 #ifdef SESHAT_WITH_HTTP
 
-#include "seshat/admin/browser_access.hpp"
+#include "seshat/add_ons/http/browser_access.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::content_policy_test {

@@ -1,5 +1,5 @@
 // Events reach every stream in order, and a slow stream does not delay the others.
-#include "seshat/admin/event_feed.hpp"
+#include "seshat/add_ons/http/event_feed.hpp"
 
 #include <array>
 #include <cstddef>

@@ -1,5 +1,5 @@
 // The HTTP endpoint with real sockets, and a test in the place of the event loop.
-#include "seshat/admin/http_server.hpp"
+#include "seshat/add_ons/http/http_server.hpp"
 
 #ifdef SESHAT_WITH_HTTP
 #include <arpa/inet.h>

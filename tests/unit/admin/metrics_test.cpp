@@ -1,5 +1,5 @@
 // The page /metrics: its format, and how long it may become.
-#include "seshat/admin/metrics.hpp"
+#include "seshat/add_ons/http/metrics.hpp"
 
 #include <algorithm>
 #include <cstddef>

@@ -1,5 +1,5 @@
 // Which requests the HTTP endpoint answers, and what its probes say.
-#include "seshat/admin/pages.hpp"
+#include "seshat/add_ons/http/pages.hpp"
 
 #include <string>
 #include <string_view>

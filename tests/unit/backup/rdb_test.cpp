@@ -11,10 +11,10 @@
 #include <tuple>
 #include <vector>
 
-#include "seshat/backup/rdb_codec.hpp"
-#include "seshat/backup/rdb_file.hpp"
-#include "seshat/backup/rdb_value.hpp"
-#include "seshat/backup/record.hpp"
+#include "seshat/add_ons/backup/rdb_codec.hpp"
+#include "seshat/add_ons/backup/rdb_file.hpp"
+#include "seshat/add_ons/backup/rdb_value.hpp"
+#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/crc.hpp"
 #include "support/catch.hpp"
 

@@ -1,5 +1,5 @@
 // What `seshat doctor` measures. tests/unit/cli/findings_test.cpp tests what it concludes.
-#include "seshat/cli/doctor.hpp"
+#include "seshat/add_ons/cli/doctor.hpp"
 
 #include <unistd.h>
 

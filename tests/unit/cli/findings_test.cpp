@@ -1,5 +1,5 @@
 // Every finding of `seshat doctor`, and what it advises.
-#include "seshat/cli/findings.hpp"
+#include "seshat/add_ons/cli/findings.hpp"
 
 #include <string>
 #include <string_view>

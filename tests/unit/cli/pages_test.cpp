@@ -1,5 +1,5 @@
 // Manual pages and completion. tests/install/service_test.py gives them to groff and bash.
-#include "seshat/cli/pages.hpp"
+#include "seshat/add_ons/cli/pages.hpp"
 
 #include <algorithm>
 #include <string>

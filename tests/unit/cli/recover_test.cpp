@@ -1,12 +1,12 @@
 // `seshat recover` as a user sees it. tests/unit/store/recovery_test.cpp tests what it does on
 // disk.
-#include "seshat/cli/recover.hpp"
+#include "seshat/add_ons/cli/recover.hpp"
 
 #include <filesystem>
 #include <sstream>
 #include <string>
 
-#include "seshat/cli.hpp"
+#include "seshat/add_ons/cli.hpp"
 #include "seshat/store.hpp"
 #include "support/catch.hpp"
 #include "support/temporary_dir.hpp"

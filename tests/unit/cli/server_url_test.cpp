@@ -2,7 +2,7 @@
 
 #include <string_view>
 
-#include "seshat/cli/client.hpp"
+#include "seshat/add_ons/cli/client.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::server_url_test {

@@ -1,5 +1,5 @@
 // What `seshat trace` prints for the trace that a node returns.
-#include "seshat/cli/trace.hpp"
+#include "seshat/add_ons/cli/trace.hpp"
 
 #include <string>
 

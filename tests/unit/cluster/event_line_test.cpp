@@ -1,5 +1,5 @@
 // One event as a line of JSON, and the page that describes all of them.
-#include "seshat/cluster/event_line.hpp"
+#include "seshat/add_ons/http/event_line.hpp"
 
 #include <fstream>
 #include <sstream>

@@ -1,6 +1,6 @@
 // After every step of random groups, the state that a reader builds from the events equals that of
 // the core.
-#include "seshat/cluster/event_writer.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"
 
 #include <cstdint>
 #include <cstdlib>

@@ -1,5 +1,5 @@
 // The reasons for a refused vote, compared with what the core really answers.
-#include "seshat/cluster/event_writer.hpp"
+#include "seshat/add_ons/http/event_writer.hpp"
 
 #include <cstdint>
 #include <functional>

@@ -15,7 +15,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/collections/consumer_groups.hpp"
+#include "seshat/add_ons/types/consumer_groups.hpp"
 #include "support/catch.hpp"
 #include "support/collection_rows.hpp"
 

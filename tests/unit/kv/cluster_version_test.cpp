@@ -4,8 +4,8 @@
 #include <cstdint>
 #include <string>
 
+#include "seshat/add_ons/backup/dumps.hpp"
 #include "seshat/kv.hpp"
-#include "seshat/kv/dumps.hpp"
 #include "support/catch.hpp"
 #include "support/memory_store.hpp"
 #include "support/script_replica.hpp"

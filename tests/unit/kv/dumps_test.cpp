@@ -1,5 +1,5 @@
 // DUMP and RESTORE. The payloads are those of a redis-server 7.0.15; tests/redis exchanges others.
-#include "seshat/kv/dumps.hpp"
+#include "seshat/add_ons/backup/dumps.hpp"
 
 #include <cstddef>
 #include <cstdint>

@@ -1,7 +1,7 @@
 // FUNCTION and FCALL as log entries apply them.
 #ifdef SESHAT_WITH_LUA
 
-#include "seshat/kv/commands/function.hpp"
+#include "seshat/add_ons/script/function_commands.hpp"
 
 #include <string>
 #include <string_view>

@@ -1,5 +1,5 @@
 // hyperloglog.hpp and its commands: the bytes are those of a redis-server 7.0.15.
-#include "seshat/kv/commands/hyperloglog.hpp"
+#include "seshat/add_ons/types/hyperloglog.hpp"
 
 #include <cmath>
 #include <cstddef>

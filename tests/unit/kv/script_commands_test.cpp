@@ -1,7 +1,7 @@
 // EVAL, EVALSHA and SCRIPT as log entries apply them.
 #ifdef SESHAT_WITH_LUA
 
-#include "seshat/kv/commands/script.hpp"
+#include "seshat/add_ons/script/script_commands.hpp"
 
 #include <cstddef>
 #include <cstdint>

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // CommitStepApplier and MoveStepApplier: entries that come twice, late, or out of order.
+#include "seshat/add_ons/cli/recovery/recovered_shards.hpp"
 #include "seshat/kv/shards/commit_steps.hpp"
 #include "seshat/kv/shards/move_steps.hpp"
-#include "seshat/kv/shards/recovered_shards.hpp"
 
 #include "support/shard_store.hpp"
 

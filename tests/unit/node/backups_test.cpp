@@ -1,6 +1,6 @@
 // Backups that clients read from a node: a real store on a disk in memory. The test is the event
 // loop.
-#include "seshat/node/backups.hpp"
+#include "seshat/add_ons/backup/service.hpp"
 
 #include <cstdint>
 #include <deque>
@@ -15,7 +15,7 @@
 #include <vector>
 
 #include "fuzz/direct_batch.hpp"
-#include "seshat/backup/record.hpp"
+#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/collections/collection.hpp"
 #include "seshat/format/codec.hpp"

@@ -1,4 +1,4 @@
-#include "seshat/script/elementary.hpp"
+#include "seshat/add_ons/types/elementary.hpp"
 
 #include <cmath>
 #include <cstdint>

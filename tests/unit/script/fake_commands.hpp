@@ -7,8 +7,8 @@
 #include <string>
 #include <string_view>
 
+#include "seshat/add_ons/script/interpreter.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script/interpreter.hpp"
 
 namespace seshat::tests {
 

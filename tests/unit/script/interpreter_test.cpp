@@ -1,6 +1,6 @@
 #ifdef SESHAT_WITH_LUA
 
-#include "seshat/script/interpreter.hpp"
+#include "seshat/add_ons/script/interpreter.hpp"
 
 #include <sys/resource.h>
 
@@ -13,7 +13,7 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/script.hpp"
+#include "seshat/add_ons/script/lua.hpp"
 #include "support/catch.hpp"
 #include "support/skips.hpp"
 #include "unit/script/fake_commands.hpp"

@@ -4,8 +4,8 @@
 #include <string>
 #include <string_view>
 
-#include "seshat/script.hpp"
-#include "seshat/script/operator_calls.hpp"
+#include "seshat/add_ons/script/lua.hpp"
+#include "seshat/add_ons/script/operator_calls.hpp"
 #include "support/catch.hpp"
 #ifdef SESHAT_WITH_LUA
 #include "unit/script/fake_commands.hpp"

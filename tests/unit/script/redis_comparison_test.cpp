@@ -18,8 +18,8 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/add_ons/script/interpreter.hpp"
 #include "seshat/resp.hpp"
-#include "seshat/script/interpreter.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::redis_comparison_test {

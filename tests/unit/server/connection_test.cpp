@@ -10,7 +10,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/script/availability.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 #include "support/catch.hpp"
 #include "support/fixed_server.hpp"
 #include "support/memory_store.hpp"

@@ -8,7 +8,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/server/trace_exporter.hpp"
+#include "seshat/add_ons/http/trace_exporter.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::request_traces_test {

@@ -1,4 +1,4 @@
-#include "seshat/sql/server/activity.hpp"
+#include "seshat/add_ons/sql/server/activity.hpp"
 
 #include "support/catch.hpp"
 

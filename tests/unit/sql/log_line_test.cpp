@@ -1,4 +1,4 @@
-#include "seshat/sql/postgres/log_line.hpp"
+#include "seshat/add_ons/sql/postgres/log_line.hpp"
 
 #include <string>
 

@@ -1,5 +1,5 @@
 // Probe: when a primary counts as hung.
-#include "seshat/sql/postgres/probe.hpp"
+#include "seshat/add_ons/sql/postgres/probe.hpp"
 
 #include "support/catch.hpp"
 

@@ -1,5 +1,5 @@
 // Copies bytes between pairs of real sockets.
-#include "seshat/sql/server/relay.hpp"
+#include "seshat/add_ons/sql/server/relay.hpp"
 
 #include <array>
 #include <future>

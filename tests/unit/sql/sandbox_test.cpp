@@ -1,4 +1,4 @@
-#include "seshat/sql/postgres/sandbox.hpp"
+#include "seshat/add_ons/sql/postgres/sandbox.hpp"
 
 #include <sys/ioctl.h>
 #include <sys/socket.h>

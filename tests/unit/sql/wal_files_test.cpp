@@ -1,4 +1,4 @@
-#include "seshat/sql/postgres/wal_files.hpp"
+#include "seshat/add_ons/sql/postgres/wal_files.hpp"
 
 #include "support/catch.hpp"
 

@@ -1,8 +1,8 @@
-#include "seshat/sql/wal_log.hpp"
+#include "seshat/add_ons/sql/wal_log.hpp"
 
 #include <string>
 
-#include "seshat/sql/copy.hpp"
+#include "seshat/add_ons/sql/copy.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::sql::wal_log_test {

@@ -1,5 +1,5 @@
 // `seshat recover`: the last directory of a cluster that lost its majority becomes a cluster of one.
-#include "seshat/store/recovery.hpp"
+#include "seshat/add_ons/cli/recovery/store.hpp"
 
 #include <map>
 #include <memory>

@@ -4,7 +4,7 @@
 //   MEMBERS, STATUS                              answered from what this node knows
 //   LEAVE, PROMOTE, TRANSFER-LEADER, SNAPSHOT    arguments ──> AdminRequest ──> the cluster
 //                                                CallReply ──> +OK, or an error with advice
-//   BACKUP                                       server/requests/backup.hpp
+//   BACKUP                                       add_ons/backup/session.hpp
 //   TRACE NEXT     traces this connection's next request, and returns the trace id. If that request
 //                  is MULTI, the EXEC is traced.
 //   TRACE GET 17   returns trace 17, or null if there is none. Returns an empty list while other
@@ -28,7 +28,7 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/backup/record.hpp"
+#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"

@@ -373,7 +373,7 @@ inline void last_save(const LocalCall& call) {
 
 // Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
 // eof" means that the client accepts a file with an end marker instead of a length. "rdb-only 1"
-// means that the client wants only the RDB file. See server/requests/backup.hpp.
+// means that the client wants only the RDB file. See add_ons/backup/session.hpp.
 inline void replconf(const LocalCall& call) {
   const Args options = call.args.subspan(1);
   for (std::size_t i = 0; i + 1 < options.size(); i += 2) {

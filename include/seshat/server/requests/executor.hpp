@@ -5,7 +5,7 @@
 //             ──> write         write.hpp ────────────────>     ^
 //             ──> EXEC, script  transaction.hpp ────────────────┤
 //             ──> many shards   multi_shard.hpp ────────────────┤
-//             ──> backup        backup.hpp ─────────────────────┤
+//             ──> backup        add_ons/backup/file.hpp ─────────────────────┤
 //             ──> a change of users, a request to the cluster ──┤
 //             ──> all others: the server answers at once ───────┘
 //
@@ -19,6 +19,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/backup/session.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/format/records.hpp"
@@ -33,7 +34,6 @@
 #include "seshat/server/commands/pubsub.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/requests.hpp"
-#include "seshat/server/requests/backup.hpp"
 #include "seshat/server/requests/multi_shard.hpp"
 #include "seshat/server/requests/read.hpp"
 #include "seshat/server/requests/replica_wait.hpp"

@@ -1,0 +1,406 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/add_ons/cli/backup_schedule.hpp - `seshat backup --every`: scheduled backups and their rotation.
+//
+//   seshat-2027-01-31T020000Z-6b1f03aa.backup    the time, then the first digits of the cluster id
+//
+// The digits of the cluster id are called the cluster suffix. The newest file with the cluster's
+// suffix determines when the next backup is due. So the schedule survives a restart, and several
+// machines can share a folder.
+//
+// A copy of a cluster has the same id, and so has a cluster that was set back. So each backup
+// stores a HistorySummary. A cluster that lacks the history of the newest backup begins a series of
+// its own, whose suffix ends with the Unix time of that split: -6b1f03aa-1801360800.
+//
+// Guarantees: A backup is deleted only when enough newer backups with the same suffix are complete.
+//             So if an empty cluster replaces a lost one, the lost cluster's backups are kept.
+//             Backups from before a split are kept while both series exist.
+// Threads:    every function blocks its caller.
+#ifndef SESHAT_ADD_ONS_CLI_BACKUP_SCHEDULE_HPP
+#define SESHAT_ADD_ONS_CLI_BACKUP_SCHEDULE_HPP
+
+#include <chrono>
+#include <map>
+#include <set>
+#include <thread>
+
+#include "seshat/add_ons/cli/backup.hpp"
+#include "seshat/add_ons/sql/postgres/restored_database.hpp"
+#include "seshat/cluster/history.hpp"
+
+namespace seshat::cli {
+
+namespace detail {
+
+using WallClock = std::chrono::system_clock;
+
+// Returns the file name for a scheduled backup. `started_at` is the backup's start time. The names
+// sort by time. `cluster_suffix` identifies the cluster; Seshat 1.0 wrote no suffix.
+inline std::string backup_file_name(WallClock::time_point started_at,
+                                    const std::string& cluster_suffix = {}) {
+  const auto since_epoch =
+      std::chrono::duration_cast<std::chrono::milliseconds>(started_at.time_since_epoch());
+  std::string time_text = format_iso8601_time(
+      static_cast<std::uint64_t>(std::max<std::int64_t>(since_epoch.count(), 1)));
+  std::erase(time_text, ':');
+  return "seshat-" + time_text + cluster_suffix + ".backup";
+}
+
+inline std::optional<std::uint64_t> parse_backup_time_us(const std::string& name) {
+  return parse_time_us(name.substr(7, 18));
+}
+
+// Returns the file name suffix that identifies the cluster of the backup `name`, or nullopt if the
+// file is not a scheduled backup. Seshat 1.0 wrote no suffix, so for its backups the suffix is
+// computed from the cluster id inside the file.
+inline std::optional<std::string> read_backup_cluster_suffix(const std::string& folder,
+                                                             const std::string& name) {
+  const std::size_t length_without_suffix = backup_file_name({}).size();
+  if (name.size() < length_without_suffix || !name.starts_with("seshat-") ||
+      !name.ends_with(".backup") || !parse_backup_time_us(name))
+    return std::nullopt;
+  if (name.size() > length_without_suffix)
+    return name.substr(25, name.size() - length_without_suffix);
+  Result<backup::InputFile> file = backup::InputFile::open(backup::join_path(folder, name));
+  const auto reader =
+      file ? backup::Reader::open(std::bind_front(&backup::InputFile::read, &*file)) : file.error();
+  return reader ? "-" + (*reader)->info().cluster_id.substr(0, 8) : "";
+}
+
+// Returns whether a backup in `backup_names` was made less than `interval` ago. Ignores backups
+// dated in the future: they come from a wrong clock and must not delay the next backup.
+inline bool has_recent_backup(const std::vector<std::string>& backup_names,
+                              WallClock::time_point now, std::chrono::seconds interval) {
+  const std::string recent_backup_cutoff_name = backup_file_name(now - interval);
+  const std::string future_backup_cutoff_name = backup_file_name(now);
+  return std::ranges::any_of(backup_names, [&](const std::string& name) {
+    return name > recent_backup_cutoff_name && name <= future_backup_cutoff_name;
+  });
+}
+
+// Sorts backup names into the order of deletion, oldest first. A date in the future means that the
+// clock was wrong. Backups with such a date sort first, so that they don't outlive backups that
+// were in fact made later.
+inline std::vector<std::string> sorted_in_deletion_order(std::vector<std::string> backup_names,
+                                                         WallClock::time_point now) {
+  std::sort(backup_names.begin(), backup_names.end());
+  const auto first_future_backup =
+      std::upper_bound(backup_names.begin(), backup_names.end(), backup_file_name(now));
+  std::rotate(backup_names.begin(), first_future_backup, backup_names.end());
+  return backup_names;
+}
+
+// Returns the backup file to restore. If `location` names a file, returns `location` unchanged. If
+// `location` names a folder, returns the newest scheduled backup in that folder. Backups that began
+// after `until_us` are ignored.
+inline Result<std::string> choose_backup_to_restore(const std::string& location,
+                                                    std::optional<std::uint64_t> until_us) {
+  std::error_code ignored;
+  if (!backup::is_url(location) &&
+      (location == "-" || !std::filesystem::is_directory(location, ignored)))
+    return location;
+  const auto file_names = backup::list_folder(location);
+  if (!file_names) return file_names.error();
+  if (backup::is_url(location) && file_names->size() == 1 &&
+      location.ends_with("/" + file_names->front()))
+    return location;
+  // Cluster suffix -> name of its newest backup.
+  std::map<std::string, std::string> newest_backup_by_cluster;
+  for (const std::string& name : *file_names) {
+    const auto cluster_suffix = read_backup_cluster_suffix(location, name);
+    if (cluster_suffix && (!until_us || parse_backup_time_us(name) <= until_us))
+      newest_backup_by_cluster[*cluster_suffix] = name;
+  }
+  if (newest_backup_by_cluster.size() == 1)
+    return backup::join_path(location, newest_backup_by_cluster.begin()->second);
+  if (backup::is_url(location) && file_names->empty())
+    return Error{location + ": " += backup::Rclone::kNotFoundMessage};
+  if (newest_backup_by_cluster.empty())
+    return Error{location + " is a directory without backups of `seshat backup --every`" +
+                 (until_us ? " from before that time" : "") + ": name a file"};
+  std::string error_text =
+      location + " has backups of several clusters or kinds. Name one of their newest:";
+  for (const auto& [cluster_suffix, name] : newest_backup_by_cluster)
+    error_text += "\n  " + backup::join_path(location, name);
+  return Error{error_text};
+}
+
+// Returns the history that the backup at `location` has stored, or else the log positions of its
+// shards. It is empty if the backup can't be read. Reads only the beginning of the file.
+inline HistorySummary read_backup_history(const std::string& location) {
+  Result<backup::InputFile> file = backup::InputFile::open(location);
+  if (!file) return {};
+  HistorySummary history;
+  const auto reader = backup::Reader::open(
+      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
+        const auto lines = split(backup::find_wal_origin(first_chunk), "\n");
+        if (lines.size() >= 2) history = HistorySummary::parse(lines[1]);
+        return Result<void>(Error{"the rest is not needed"});
+      });
+  if (!reader) return history;
+  const backup::BackupInfo& info = (*reader)->info();
+  if (!info.history.empty()) return HistorySummary::parse(info.history);
+  for (const auto& [shard, index, term] : info.shard_log_positions)
+    history.groups.push_back({GroupId{shard}, false, {Term{term}, Index{index}}});
+  return history;
+}
+
+// Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.
+// WAL that other clusters wrote to the same archive is kept.
+inline Result<void> prune_wal_archive(const std::string& archive_dir,
+                                      const std::string& oldest_kept_backup) {
+  Result<backup::InputFile> file = backup::InputFile::open(oldest_kept_backup);
+  if (!file) return file.error();
+  std::optional<postgres::BackupWalOrigin> wal_origin;
+  (void)backup::Reader::open(
+      std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
+        wal_origin = postgres::BackupWalOrigin::parse(backup::find_wal_origin(first_chunk));
+        return Result<void>(Error{"the rest is not needed"});
+      });
+  if (!wal_origin) return {};
+  const auto node_archive_folders =
+      postgres::list_node_archive_folders(backup::join_path(archive_dir, wal_origin->history_id));
+  if (!node_archive_folders) return node_archive_folders.error();
+  if (node_archive_folders->empty())
+    return Error{archive_dir + " has no WAL of this cluster: check --archive"};
+  for (const std::string& folder : *node_archive_folders) {
+    // A link could lead to the WAL of a running server.
+    for (const std::string& path :
+         {backup::join_path(archive_dir, wal_origin->history_id), folder}) {
+      if (std::error_code ignored; std::filesystem::is_symlink(path, ignored))
+        return Error{path + " is a link, and no WAL is deleted through links"};
+    }
+    const auto file_names = backup::list_folder(folder);
+    if (!file_names) return file_names.error();
+    for (const std::string& name : *file_names) {
+      if (postgres::parse_segment_start_lsn(name).value_or(wal_origin->start_lsn) >=
+          wal_origin->start_lsn)
+        continue;
+      if (Result<void> removed = backup::remove_file(backup::join_path(folder, name)); !removed)
+        return removed;
+    }
+  }
+  return {};
+}
+
+}  // namespace detail
+
+// Implements `seshat backup --every`: makes regular backups in a folder and deletes old ones.
+class BackupScheduler {
+ public:
+  BackupScheduler(Options options, std::ostream& out, std::ostream& err)
+      : options_(std::move(options)),
+        out_(out),
+        err_(err),
+        node_addresses_(options_.fallback_addresses) {
+    node_addresses_.insert(node_addresses_.begin(), options_.address);
+  }
+
+  // Makes backups on schedule until the process is stopped. With --once, returns the exit code
+  // after one round. Also returns after a usage error, or if the folder is unusable at startup.
+  [[nodiscard]] int run() {
+    std::error_code ignored;
+    if (!backup::is_url(folder_)) std::filesystem::create_directories(folder_, ignored);
+    if (!backup::is_url(folder_) && !std::filesystem::is_directory(folder_, ignored))
+      return report_failure(folder_ + " is not a directory and can't be created");
+    if (const auto file_names = backup::list_folder(folder_); !file_names)
+      return report_failure(file_names.error().text);
+    for (;;) {
+      const int exit_code = run_backup_round();
+      if (options_.runs_once || exit_code == kBadUsage) return exit_code;
+      const auto next_check_at = Clock::now() + std::min(interval_, std::chrono::seconds(60));
+      do {
+        std::this_thread::sleep_for(std::chrono::seconds(1));
+      } while (Clock::now() < next_check_at &&
+               (exit_code != kDone ||
+                detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)));
+    }
+  }
+
+ private:
+  using Clock = detail::WallClock;
+
+  [[nodiscard]] int report_failure(const std::string& message) const {
+    return detail::report_failure(options_, detail::make_refusal_outcome(message), out_, err_);
+  }
+
+  // Makes a backup if one is due, and then deletes old backups. Tries the known nodes in turn,
+  // starting with the one that worked last time. Returns an exit code.
+  [[nodiscard]] int run_backup_round() {
+    int exit_code = kNotReachable;
+    for (std::size_t i = 0;
+         i < node_addresses_.size() && exit_code != kDone && exit_code != kBadUsage; ++i) {
+      options_.address = node_addresses_[i];
+      BackupSummary summary;
+      exit_code = back_up_if_due(summary);
+      if (summary.has_output_failed) break;
+      if (exit_code == kDone) std::swap(node_addresses_[0], node_addresses_[i]);
+    }
+    if (exit_code != kDone || options_.backups_to_keep == 0) return exit_code;
+    const Result<void> deletion_result = delete_old_backups();
+    if (deletion_result) return kDone;
+    return detail::report_failure(options_, {kNotDeleted, deletion_result.error().text}, out_,
+                                  err_);
+  }
+
+  // Fetches the cluster's id, history and node addresses, and sets `cluster_suffix_`. If the ACL
+  // user is not allowed to run INFO, the id is taken from the reply to SESHAT.BACKUP BEGIN.
+  [[nodiscard]] detail::CommandOutcome discover_cluster() {
+    std::unique_ptr<Client> client;
+    detail::CommandOutcome outcome = detail::connect(options_, client);
+    if (outcome.exit_code != kDone) return outcome;
+    if (const auto slots = client->call({"CLUSTER", "SLOTS"}, detail::deadline_after_ms(10'000))) {
+      const Result<std::vector<HostPort>> nodes =
+          slots->kind == resp::Kind::kError
+              ? detail::fetch_nodes_of_standalone_port(*client, 10'000)
+              : detail::nodes_in_slots_reply(*slots);
+      for (const HostPort& node : nodes ? *nodes : std::vector<HostPort>()) {
+        if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
+      }
+    }
+    // A node of 1.2 replies with an error. Its history is then unknown, and continues any other.
+    const auto history =
+        client->call({"SESHAT.BACKUP", "HISTORY"}, detail::deadline_after_ms(10'000));
+    if (!history) return {kNotReachable, history.error().text};
+    history_ = HistorySummary::parse(history->kind == resp::Kind::kError ? "" : history->text);
+    std::string cluster_id = detail::fetch_info_field(*client, "raft", "raft_cluster_id");
+    if (cluster_id.empty()) {
+      outcome = detail::call_with_retries(options_, {"SESHAT.BACKUP", "BEGIN"}, client, err_);
+      cluster_id = detail::field_as_text(outcome.reply, "cluster");
+    }
+    cluster_suffix_ = "-" + cluster_id.substr(0, 8) + (options_.omits_sql ? "-keys" : "");
+    return outcome.exit_code == kDone && cluster_id.empty()
+               ? detail::make_refusal_outcome("the cluster is still being created")
+               : outcome;
+  }
+
+  [[nodiscard]] int back_up_if_due(BackupSummary& summary) {
+    if (const detail::CommandOutcome discovery_outcome = discover_cluster();
+        discovery_outcome.exit_code != kDone)
+      return detail::report_failure(options_, discovery_outcome, out_, err_);
+    auto file_names = backup::list_folder(folder_);
+    if (!file_names) return report_failure(file_names.error().text);
+    file_names_in_folder_ = *std::move(file_names);
+    choose_series();
+    if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
+      if (options_.runs_once && !options_.prints_json)
+        out_ << "no backup is due; the newest is "
+             << backup::join_path(folder_, cluster_backup_names_.back()) << "\n";
+      return kDone;
+    }
+    const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
+    if (last_split_secs_) err_ << "seshat: " << describe_split() << "\n";
+    const detail::CommandOutcome outcome = detail::make_backup(
+        options_, backup::join_path(folder_, name), err_, summary, history_.shortened().to_text());
+    if (outcome.exit_code == kDone) cluster_backup_names_.push_back(name);
+    return detail::report_backup_result(options_, outcome, summary, out_, err_);
+  }
+
+  // Returns this cluster's backups by the Unix time at which their series has split off; 0: never.
+  [[nodiscard]] std::map<std::uint64_t, std::vector<std::string>> list_series() const {
+    std::map<std::uint64_t, std::vector<std::string>> series;
+    for (const std::string& name : file_names_in_folder_) {
+      const std::string suffix = detail::read_backup_cluster_suffix(folder_, name).value_or("");
+      if (suffix == cluster_suffix_) series[0].push_back(name);
+      if (!suffix.starts_with(cluster_suffix_ + "-")) continue;
+      if (const auto secs = parse_number<std::uint32_t>(suffix.substr(cluster_suffix_.size() + 1)))
+        series[*secs].push_back(name);
+    }
+    return series;
+  }
+  // Chooses the oldest series that this cluster continues, or else a new one. Completes
+  // `cluster_suffix_`, and sets `cluster_backup_names_` and `last_split_secs_`.
+  void choose_series() {
+    auto series = list_series();
+    const auto own = std::ranges::find_if(series, [this](const auto& entry) {
+      const std::string newest =
+          detail::sorted_in_deletion_order(entry.second, Clock::now()).back();
+      if (std::exchange(last_read_backup_, newest) != newest)
+        last_read_history_ = detail::read_backup_history(backup::join_path(folder_, newest));
+      return history_.may_continue(last_read_history_);
+    });
+    std::uint64_t split_secs = own == series.end() ? 0 : own->first;
+    if (own == series.end() && !series.empty())
+      split_secs =
+          std::max<std::uint64_t>(Clock::to_time_t(Clock::now()), series.rbegin()->first + 1);
+    if (split_secs != 0) cluster_suffix_ += "-" + std::to_string(split_secs);
+    cluster_backup_names_ = series[split_secs];
+    last_split_secs_ = series.size() > 1 ? std::optional(series.rbegin()->first) : std::nullopt;
+  }
+  [[nodiscard]] std::string describe_split() const {
+    return folder_ +
+           " also has backups of a copy of this cluster, or from before it was set back. "
+           "Its own end with " +
+           cluster_suffix_ +
+           ".backup. Stop the copy, or run seshat fork on "
+           "it, and delete the backups that you don't need";
+  }
+
+  // Returns whether the file `name` is a scheduled backup with this schedule's cluster suffix.
+  [[nodiscard]] bool is_backup_of_this_cluster(const std::string& name) const {
+    return detail::read_backup_cluster_suffix(folder_, name) == cluster_suffix_;
+  }
+
+  // Deletes all but the newest --keep backups. A backup of Seshat 1.0 is deleted together with its
+  // separate SQL file. Partial uploads are deleted after a day. With --archive, obsolete WAL is
+  // deleted too.
+  [[nodiscard]] Result<void> delete_old_backups() {
+    std::vector<std::string> backups_to_delete =
+        detail::sorted_in_deletion_order(cluster_backup_names_, Clock::now());
+    const auto kept_backups_begin =
+        backups_to_delete.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
+                                      options_.backups_to_keep, backups_to_delete.size()));
+    const std::string oldest_kept_backup =
+        *std::min_element(kept_backups_begin, backups_to_delete.end());
+    backups_to_delete.erase(kept_backups_begin, backups_to_delete.end());
+    // The other series may be the original's, and its older backups are then in this one.
+    std::erase_if(backups_to_delete, [this](const std::string& name) {
+      return last_split_secs_ && detail::parse_backup_time_us(name) < *last_split_secs_ * 1'000'000;
+    });
+    const std::string abandoned_upload_cutoff_name =
+        detail::backup_file_name(Clock::now() - std::chrono::hours(24));
+    for (const std::string& name : file_names_in_folder_) {
+      const std::string backup_name = name.substr(0, name.find('.')) + ".backup";
+      const bool is_beyond_retention =
+          std::ranges::count(backups_to_delete, backup_name) != 0 &&
+          (name == backup_name || name == backup_name + std::string(backup::kSqlBackupFileSuffix));
+      const bool is_abandoned_upload =
+          name == backup_name + std::string(backup::kPartialUploadSuffix) &&
+          is_backup_of_this_cluster(backup_name) && backup_name < abandoned_upload_cutoff_name;
+      if (!is_beyond_retention && !is_abandoned_upload) continue;
+      if (Result<void> removed = backup::remove_file(backup::join_path(folder_, name)); !removed)
+        return Error{
+            removed.error().text +
+            ". The newest backup is complete. Without the right to delete, use --keep all"};
+      if (!options_.prints_json)
+        out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
+    }
+    if (options_.sql_config.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
+      return {};
+    if (last_split_secs_) return Error{"no WAL is deleted, because " + describe_split()};
+    Result<void> pruned = detail::prune_wal_archive(options_.sql_config.archive_dir,
+                                                    backup::join_path(folder_, oldest_kept_backup));
+    if (pruned) wal_pruned_up_to_backup_ = oldest_kept_backup;
+    return pruned;
+  }
+
+  Options options_;  // `options_.address` is the node that is currently being tried
+  std::ostream& out_;
+  std::ostream& err_;
+  const std::string folder_ = options_.positional_argument;
+  const std::chrono::seconds interval_{options_.backup_interval_secs};
+  std::vector<HostPort> node_addresses_;
+  std::string cluster_suffix_;  // file name suffix that identifies this cluster's backups
+  // The names of all files in the backup folder, as listed before the last backup.
+  std::vector<std::string> file_names_in_folder_;
+  std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
+  HistorySummary history_;                         // of the node that is being tried
+  std::string last_read_backup_;                   // the file from which `last_read_history_` comes
+  HistorySummary last_read_history_;
+  std::optional<std::uint64_t> last_split_secs_;  // set if the cluster has several series
+  // Archived PostgreSQL WAL older than the backup with this name has already been deleted.
+  std::string wal_pruned_up_to_backup_;
+};
+
+}  // namespace seshat::cli
+
+#endif  // SESHAT_ADD_ONS_CLI_BACKUP_SCHEDULE_HPP
