@@ -9,6 +9,7 @@
 #   make VARIANT=optimized  with -O2 instead of -O1, as in packages
 #   make VARIANT=asan all   a daemon with the sanitizers of `make asan`; also tsan
 #   make test/store/queue   build and run tests/unit/store/queue_test.cpp alone
+#   make example/throttle   build docs/examples/throttle.cpp, a server with an add-on, in build/release/examples
 #   make tidy/store/queue   clang-tidy over include/seshat/store/queue.hpp alone
 #   make run APPLICATIONS=1 a node for programs that were written for Redis; also for `make cluster`
 #   make run SQL=1          the same with PostgreSQL on port 5432; also for `make cluster`
@@ -99,8 +100,10 @@ UNITY_SRCS    := $(OTHER_UNITY) $(CORE_UNITY)
 SIM_UNITY     := $(call unity,sim)
 CLUSTER_UNITY := $(call unity,cluster crash)
 SHIM_SRCS     := $(sort $(wildcard tests/cluster/*_shim.c))
+ALL_ADD_ONS   := $(wildcard tests/support/add_ons.cpp)
+EXAMPLE_SRCS  := $(wildcard docs/examples/small_server.cpp docs/examples/throttle.cpp)
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
-CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
+CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(EXAMPLE_SRCS) $(ALL_ADD_ONS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
                    $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(wildcard tests/hosts/*.cpp)
 FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.c src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
@@ -192,6 +195,8 @@ RAFT_TYPES := $(GEN)/raft_types.inc
 GEN_HDRS := $(PROTO_HDR) $(RAFT_TYPES) $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
 UNITS_O    := $(call objects,$(UNITS))
+SESHAT_O   := $(UNITS_O) $(call objects,$(ALL_ADD_ONS))  # for test programs
+EXAMPLES   := $(EXAMPLE_SRCS:docs/%.cpp=$(B)/%)
 COMMANDS_O := $(B)/src/units/commands.o  # it needs neither RocksDB nor gRPC
 SHIMS   := $(patsubst tests/cluster/%.c,$(B)/%.so,$(SHIM_SRCS))
 
@@ -294,6 +299,8 @@ BUDGET_O := $(call objects,$(BUDGET_SRCS))
 $(B)/src/%.o: private EXTRA := $(SEPARATE)
 $(B)/src/main.o: private EXTRA := $(SEPARATE) $(if $(filter optimized,$(VARIANT)),,-Og)
 $(TESTS_O): private EXTRA := $(SEPARATE) -Og
+$(B)/docs/examples/%.o: private EXTRA := $(SEPARATE) -Og
+$(call objects,$(ALL_ADD_ONS)): private EXTRA := $(if $(filter fuzz,$(VARIANT)),,$(SEPARATE))
 $(SIM_O): private EXTRA := $(SEPARATE)
 $(BUDGET_O): private EXTRA := $(SEPARATE) -O2
 $(call objects,$(BENCH_SRCS)): private EXTRA := -O2
@@ -369,9 +376,9 @@ NO_LUA := this build has no Lua, and so no scripts (EVAL): install liblua5.1-0-d
 $(B)/seshat: $(call objects,$(DAEMON_SRCS)) $(B)/link-flags
 	$(call link,$(ALLOCATOR) $(LINK_LIBS))
 	@$(if $(filter yes,$(LUA)),,echo "$(NO_LUA)")
-$(CORE_BIN): $(call objects,$(CORE_UNITY)) $(MAIN_O) $(UNITS_O) $(B)/link-flags
+$(CORE_BIN): $(call objects,$(CORE_UNITY)) $(MAIN_O) $(SESHAT_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
-$(UNIT_BIN): $(MAIN_O) $(call objects,$(OTHER_UNITY)) $(UNITS_O) $(B)/link-flags
+$(UNIT_BIN): $(MAIN_O) $(call objects,$(OTHER_UNITY)) $(SESHAT_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(CRASH_BIN): $(MAIN_O) $(call objects,$(call unity,crash)) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
@@ -381,27 +388,31 @@ $(B)/portable/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
 $(B)/portable_tests: $(MAIN_O) $(PORTABLE_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
-$(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(UNITS_O) $(B)/link-flags
+$(B)/sim_tests: $(MAIN_O) $(call objects,$(SIM_UNITY)) $(SESHAT_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 # One program for random, replayed and shrunk runs; the fixed seeds of `make unit-test` are tests/sim/*.cpp.
-$(B)/sim: $(call objects,$(SIM_DRIVER)) $(UNITS_O) $(B)/link-flags
+$(B)/sim: $(call objects,$(SIM_DRIVER)) $(SESHAT_O) $(B)/link-flags
 	$(call link,$(LINK_LIBS))
 $(B)/sim_sql: $(call objects,$(SQL_DRIVER)) $(COMMANDS_O) $(B)/link-flags
 	$(call link,$(CORE_LIBS) -pthread $(LDLIBS))
-$(B)/fuzz: $(call objects,$(filter %_target.cpp,$(FUZZ_SRCS)) $(FUZZ_DRIVER)) $(B)/link-flags
+$(B)/fuzz: $(call objects,$(filter %_target.cpp,$(FUZZ_SRCS)) $(FUZZ_DRIVER) $(ALL_ADD_ONS)) $(B)/link-flags
 	$(call link,-fsanitize=fuzzer $(LINK_LIBS))
-$(B)/cluster_tests: $(MAIN_O) $(call objects,$(CLUSTER_UNITY)) $(UNITS_O) $(B)/link-flags
+$(B)/cluster_tests: $(MAIN_O) $(call objects,$(CLUSTER_UNITY)) $(SESHAT_O) $(B)/link-flags
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
 $(B)/bench_load: $(call objects,$(BENCH_SRCS)) $(B)/link-flags
 	$(call link,$(PKG_LIBS) -pthread $(LDLIBS))
 $(B)/relay: $(B)/tests/hosts/relay.o $(B)/link-flags
 	$(call link)
 # Without debug information: callgrind needs only names, and valgrind 3.19 can't read clang's DWARF 5.
-$(B)/budget: $(call objects,$(BUDGET_SRCS)) $(UNITS_O) $(B)/link-flags
+$(B)/budget: $(call objects,$(BUDGET_SRCS)) $(SESHAT_O) $(B)/link-flags
 	$(call link,-Xlinker -S $(LINK_LIBS))
-$(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(UNITS_O) $(B)/link-flags
+$(B)/one/%_test: $(MAIN_O) $(B)/tests/unit/%_test.o $(SESHAT_O) $(B)/link-flags
 	@mkdir -p $(@D)
 	$(call link,$(CATCH_LIBS) $(LINK_LIBS))
+$(B)/examples/%: $(B)/docs/examples/%.o $(UNITS_O) $(B)/link-flags
+	@mkdir -p $(@D)
+	$(call link,$(LINK_LIBS))
+example/%: $(B)/examples/% ;
 
 -include $(patsubst %.o,%.d,$(call objects,$(CXX_SRCS) $(UNIT_SRCS) $(FUZZ_SRCS)) $(PORTABLE_O))
 .SECONDARY:

@@ -1,6 +1,7 @@
 // The program `seshat`: reads its settings, starts a server, and runs it until SIGTERM or SIGINT.
 // With a subcommand (cli.hpp), it asks a running node instead. `seshat join` starts a node.
 //
+//   install_add_ons()        all but the core; main() lists them              add_ons.hpp
 //   load_server_settings()   seshat.toml, the environment and flags           config.hpp
 //   open_server()            Server: serves Redis clients                     server.hpp, resp.hpp
 //                              └─ Node: connects the parts below              node.hpp
@@ -23,6 +24,7 @@
 #include <system_error>
 #include <vector>
 
+#include "seshat/add_ons.hpp"
 #include "seshat/add_ons/cli.hpp"
 #include "seshat/add_ons/sql/postgres/settings_check.hpp"
 #include "seshat/base/log.hpp"
@@ -175,6 +177,14 @@ int run(int argc, char** argv) {
 }  // namespace
 
 int main(int argc, char** argv) {
+  seshat::install_add_ons({
+      seshat::add_ons::types(),   // hashes, lists, sets, sorted sets, streams ...
+      seshat::add_ons::script(),  // EVAL and FCALL
+      seshat::add_ons::import(),  // DUMP, RESTORE, and what `seshat import` sends
+      seshat::add_ons::backup(),  // BGSAVE, and what `seshat backup` reads
+      seshat::add_ons::sql(),     // PostgreSQL
+      seshat::add_ons::http(),    // metrics, health probes and the live page
+  });
   seshat::set_up_signal_handling();
   seshat::reserve_standard_fds();
   seshat::peer_detail::start_abseil_log_capture();

@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := aging backup clients compat fuzz hosts install learn monitoring order page readme redis security service shards sql
+SHORT_SUITES := add_ons aging backup clients compat fuzz hosts install learn monitoring order page readme redis security service shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
@@ -93,6 +93,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 aging-test clients-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 service-test: $(B)/relay
+add_ons-test: $(EXAMPLES)
 page-test: $(RAFT_PAGE).html
 apps-test $(if $(IS_LONG),shards-test hosts-test order-test): app-packages
 app-packages:
@@ -184,7 +185,7 @@ coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $
 CHECK_STAGES := check-build check-alone check-processes check-units lint
 
 .PHONY: check-unit-programs check-build check-alone check-processes check-units
-check-build: $(B)/relay $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
+check-build: $(EXAMPLES) $(B)/relay $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
 check-alone:
 	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m alone)
 check-processes: TEST := ~[alone]~[quick]~[.]

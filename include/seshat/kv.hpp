@@ -60,6 +60,7 @@ struct Limits {
   // The limit of an EVAL or EVALSHA that runs as a read, because it can't write.
   std::uint64_t max_steps_in_place_of_write = kMinReadStepLimit;
   bool has_strict_pipeline_order = false;  // see client.pipeline_order
+  std::string_view disabled_add_ons = {};  // is_proposable() refuses their commands
 
   [[nodiscard]] std::uint32_t extra_database_count() const {
     return database_count - std::min(database_count, kStandardDatabaseCount);
@@ -347,7 +348,8 @@ namespace detail {
 inline const Command* find_valid_command(Args args, const Limits& limits) {
   const Command* command = find(args);
   const bool is_valid = command != nullptr && has_valid_arity(*command, args.size()) &&
-                        oversized_argument(*command, args, limits) == OversizedArgument::kNothing;
+                        oversized_argument(*command, args, limits) == OversizedArgument::kNothing &&
+                        disabled_command_error(*command, limits.disabled_add_ons).empty();
   return is_valid ? command : nullptr;
 }
 
@@ -601,6 +603,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   call.is_in_transaction_or_script = true;
   call.random_seed = keyspace.next_random();
   call.cluster_version = keyspace.cluster_version();
+  call.add_ons = to_apply.add_ons;
   if (to_apply.budget != nullptr) call.budget = *to_apply.budget;
   call.budget.must_finish_quickly = keyspace.rows().budget().must_finish_quickly;
   if (command->read(call, reply) != Lookup::kFound) keyspace.mark_read_failed();

@@ -90,11 +90,7 @@ class Node final : public LocalNode, private LeadershipObserver {
   void set_remote_read_handler(RemoteReadHandler* handler) override {
     client_store_.set_remote_read_handler(handler);
   }
-  void start_background_save() override { background_save_->begin(); }
-  [[nodiscard]] const BgsaveStatus& save_status() const override {
-    return background_save_->status();
-  }
-  [[nodiscard]] sql::RaftGroup* sql_group() override { return sql_group_.get(); }
+  [[nodiscard]] const NodeAddOns& add_ons() const override { return add_ons_; }
   // Returns the component that exchanges Pub/Sub messages with other nodes.
   [[nodiscard]] PubSubRelay& pubsub_relay() override { return pubsub_relay_; }
   void set_key_event_classes(KeyEventClasses classes) override {
@@ -127,7 +123,7 @@ class Node final : public LocalNode, private LeadershipObserver {
     // back to it.
     lifecycle_.is_stopping = is_status_dirty_ = true;
     groups_.begin_stop();
-    client_store_.backup_source().refuse_new_backups();
+    for (const auto& add_on : add_ons_) add_on->on_stop();
   }
   // Returns whether the shutdown can finish: no request is pending, and this node has no leadership
   // left to transfer.
@@ -182,7 +178,9 @@ class Node final : public LocalNode, private LeadershipObserver {
         callbacks_(std::move(callbacks)) {}
 
   [[nodiscard]] Result<void> initialize();
-  [[nodiscard]] std::unique_ptr<SqlGroup> make_sql_group();
+  void open_add_ons();
+  // Returns the group of an add-on, or null.
+  [[nodiscard]] Group* find_add_on_group(GroupKind kind) const;
   [[nodiscard]] Group& make_group(const GroupInfo& info);
   [[nodiscard]] Result<void> start_groups(const std::vector<GroupInfo>& groups);
   void start_group(const GroupInfo& info, Group& group, raft::Restored restored_raft_state);
@@ -223,7 +221,7 @@ class Node final : public LocalNode, private LeadershipObserver {
       logger_};
   const std::uint64_t random_seed_ = environment_.random();
   LocalGroups groups_{*storage_, clock_};
-  const std::unique_ptr<SqlGroup> sql_group_ = make_sql_group();  // null if SQL is disabled
+  NodeAddOns add_ons_;
   std::unique_ptr<SnapshotExchange> snapshot_exchange_ = std::make_unique<SnapshotExchange>(
       SnapshotExchange::Options{
           config_.raft.snapshot_interval_entries, config_.raft.snapshot_interval_bytes,
@@ -240,16 +238,12 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Exchanges Pub/Sub messages with the other nodes.
   PubSubRelay pubsub_relay_{cluster_member_.id(), clock_, cluster_member_};
   ShardChangeNotifier shard_change_notifier_{groups_, cluster_member_, pubsub_relay_, clock_};
-  ClientStore client_store_{
-      {config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_, *storage_,
-       cluster_member_, *snapshot_exchange_, disk_guard_, shard_change_notifier_, post_to_loop_},
-      raft_recorder_,
-      environment_.random() >> 1};
+  ClientStore client_store_{{config_, clock_, lifecycle_, write_limits_, groups_, pubsub_relay_,
+                             *storage_, cluster_member_, *snapshot_exchange_, disk_guard_,
+                             shard_change_notifier_, add_ons_, post_to_loop_},
+                            raft_recorder_,
+                            environment_.random() >> 1};
   RequestForwarder& request_forwarder_ = client_store_.request_forwarder();
-  std::unique_ptr<BackgroundSave> background_save_ = std::make_unique<BackgroundSave>(
-      client_store_.backup_source(),
-      BackgroundSave::Environment{config_.node.data_dir + "/dump.rdb",
-                                  config_.limits.min_free_disk_mb, post_to_loop_, clock_, logger_});
   MoveRunner move_runner_{
       {clock_, *storage_, groups_, cluster_member_, logger_, config_.limits.min_free_disk_mb << 20,
        std::min(environment_.move_chunk_bytes, write_limits_.max_operation_size_bytes() / 2),
@@ -277,13 +271,12 @@ class Node final : public LocalNode, private LeadershipObserver {
   // Passes events from other threads to the event loop.
   NodeEventInbox inbox_{{mailbox_, callbacks_, clock_, lifecycle_, groups_, cluster_member_,
                          *snapshot_exchange_, request_forwarder_, pubsub_relay_,
-                         shard_change_notifier_, round_trip_tracker_, history_guard_,
-                         sql_group_.get(), logger_, [this] { refresh_placement(); },
+                         shard_change_notifier_, round_trip_tracker_, history_guard_, add_ons_,
+                         logger_, [this] { refresh_placement(); },
                          std::bind_front(&Node::fail_fatally, this)}};
-  node_info::LiveNodeStatusView status_view_{{config_, clock_, *storage_, cluster_member_, groups_,
-                                              *snapshot_exchange_, request_forwarder_,
-                                              *background_save_, round_trip_tracker_,
-                                              divergence_detector_, disk_guard_}};
+  node_info::LiveNodeStatusView status_view_{
+      {config_, clock_, *storage_, cluster_member_, groups_, *snapshot_exchange_,
+       request_forwarder_, round_trip_tracker_, divergence_detector_, disk_guard_}};
 
   NullTransport null_transport_;
   KeyEventClasses key_event_classes_ = 0;
@@ -320,6 +313,9 @@ extern template Result<std::unique_ptr<LocalNode>> Node::start<>(const Config&, 
 // Opens the peer port and starts all Raft groups. The system group starts first, because it stores
 // the list of the other groups.
 inline Result<void> Node::initialize() {
+  open_add_ons();
+  if (config_.sql.enabled && find_add_on_group(GroupKind::kSql) == nullptr)
+    return Error{"sql.enabled is set, but this program lacks the add-on sql"};
   Result<raft::Restored> restored_system_group = cluster_member_.restore_system_group();
   if (!restored_system_group) return restored_system_group.error();
   if (cluster_member_.membership().record())
@@ -352,24 +348,32 @@ inline Result<void> Node::initialize() {
   return {};
 }
 
-inline std::unique_ptr<SqlGroup> Node::make_sql_group() {
-  if (!config_.sql.enabled) return nullptr;
-  return std::make_unique<SqlGroup>(SqlGroup::Environment{
-      cluster_member_.id(), clock_, post_to_loop_,
-      [this](GroupId group, auto work) {
-        storage_->read_from_disk(group, DiskReadKind::kManyLookups, std::move(work));
-      },
-      [this](NodeId recipient, EncodedMessage message) {
-        if (network_) network_->send_encoded_message_now(recipient, std::move(message));
-      },
-      [this](std::function<void()> work) {
-        mailbox_.push_without_wake(std::move(work));
-        inbox_.on_frame_batch_end();
-      }});
+inline void Node::open_add_ons() {
+  const auto run_or_post = [this](std::function<void()> work) {
+    mailbox_.push_without_wake(std::move(work));
+    inbox_.on_frame_batch_end();
+  };
+  const auto send_now = [this](NodeId recipient, EncodedMessage message) {
+    if (network_) network_->send_encoded_message_now(recipient, std::move(message));
+  };
+  for (const AddOn& add_on : installed_add_ons()) {
+    if (add_on.open_on_node == nullptr) continue;
+    if (auto part =
+            add_on.open_on_node({config_, clock_, logger_, *storage_, cluster_member_,
+                                 client_store_, disk_guard_, post_to_loop_, run_or_post, send_now}))
+      add_ons_.push_back(std::move(part));
+  }
+}
+
+inline Group* Node::find_add_on_group(GroupKind kind) const {
+  for (const auto& add_on : add_ons_) {
+    if (Group* group = add_on->find_group(kind)) return group;
+  }
+  return nullptr;
 }
 
 inline Group& Node::make_group(const GroupInfo& info) {
-  if (info.kind == GroupKind::kSql) return *sql_group_;
+  if (Group* group = find_add_on_group(info.kind)) return *group;
   raft::require(info.kind == GroupKind::kData, "the map has a group of an unknown kind");
   const auto on_key_events = [this](GroupId group, auto events) {
     shard_change_notifier_.distribute_events(group, events);
@@ -390,7 +394,7 @@ inline Result<void> Node::start_groups(const std::vector<GroupInfo>& groups) {
   const auto partially_replicated_count =
       std::ranges::count_if(groups, &GroupInfo::is_partially_replicated);
   if (Result<void> reserved =
-          environment_.reserve_script_memory(static_cast<std::size_t>(partially_replicated_count));
+          environment_.reserve_for_threads(static_cast<std::size_t>(partially_replicated_count));
       !reserved)
     return reserved;
   for (const GroupInfo& info : groups) {
@@ -458,7 +462,7 @@ inline Node::~Node() {
   cluster_member_.set_network(nullptr);
   storage_->stop();  // the storage may post events until stop() returns
   snapshot_exchange_.reset();
-  background_save_.reset();
+  for (const auto& add_on : add_ons_) add_on->close();
   client_store_.release_views();
   events_to_run_.clear();
   mailbox_.take_all(events_to_run_);
@@ -478,12 +482,7 @@ inline void Node::tick() {
   snapshot_exchange_->tick();
   request_forwarder_.tick();
   pubsub_relay_.tick();
-  const Membership& membership = cluster_member_.membership();
-  // A new fork must not write to the WAL archive under the name of the original.
-  if (sql_group_ && !membership.is_record_inherited())
-    sql_group_->update_cluster_view(membership.desired_configuration(), membership.record(),
-                                    storage_->disk_low(), disk_guard_.sql_needs_low_disk());
-  client_store_.backup_source().tick();
+  for (const auto& add_on : add_ons_) add_on->tick();
   client_store_.tick();
   move_runner_.tick();
   if (lifecycle_.is_stopping) transfer_idle_group_leadership();
@@ -547,7 +546,7 @@ inline void Node::fail_fatally(std::string reason, std::string_view log_message)
   lifecycle_.fatal_error = std::move(reason);
   for (const auto& [id, replica] : groups_.replicas()) replica->on_disk_failed();
   request_forwarder_.fail_all_requests();
-  client_store_.backup_source().refuse_new_backups();
+  for (const auto& add_on : add_ons_) add_on->on_stop();
 }
 
 inline void Node::log_status_changes() {

@@ -19,19 +19,15 @@
 #include "seshat/tls.hpp"             // TLS on bytes in memory, without sockets
 #include "seshat/version.hpp"         // the version of Seshat
 
-// 2. format/: records and messages as bytes. config/: settings. backup/: backup files.
+// 2. What an add-on is. format/: records and messages as bytes. config/: settings.
 //    collections/: hashes, lists, sets, sorted sets and streams as rows; it has no public header.
-#include "seshat/add_ons/backup/disk_file.hpp"  // files that appear only when they are complete
-#include "seshat/add_ons/backup/file.hpp"       // reads and writes backups (zstd)
+#include "seshat/add_on.hpp"
 #include "seshat/config.hpp"              // settings from a TOML file, the environment and flags
 #include "seshat/config/credentials.hpp"  // certificates, keys and secrets from their files
 #include "seshat/format/codec.hpp"        // converts records and operations to bytes and back
 
-// 3. cluster/: Raft groups and members. sql/: PostgreSQL, its replication and its clients.
-//    script/: Lua. service/: a small Raft service for other programs; the server does not use it.
-#include "seshat/add_ons/http/event_writer.hpp"  // reports the activity of Raft groups as events
-#include "seshat/add_ons/script/lua.hpp"         // scripts in Lua, as Redis runs them
-#include "seshat/add_ons/sql/server.hpp"
+// 3. cluster/: Raft groups and members. service/: a small Raft service for other programs; the
+//    server does not use it.
 #include "seshat/service.hpp"  // replicates a state machine of your own
 
 // 4. Keys and their commands, the disk, and the network between nodes.
@@ -42,11 +38,11 @@
 // 5. One node: connects Raft groups, disk and network.
 #include "seshat/node.hpp"
 
-// 6. HTTP: metrics and health probes.
-#include "seshat/add_ons/http/endpoint.hpp"
-
-// 7. Redis clients.
+// 6. Redis clients. The core ends here.
 #include "seshat/server.hpp"
+
+// 7. Further types, scripts, imports, backups, SQL and HTTP.
+#include "seshat/add_ons.hpp"
 
 // 8. Programs: the subcommands of `seshat`, and a node inside your own program.
 #include "seshat/add_ons/cli.hpp"

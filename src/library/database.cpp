@@ -5,11 +5,13 @@
 #include <chrono>
 #include <utility>
 
+#include "seshat/add_ons.hpp"
 #include "seshat/database/embedded_node.hpp"
 
 namespace seshat {
 
 Result<Database> Database::open(Options options) {
+  install_add_ons(add_ons::all());
   const bool is_alone = options.members.size() <= 1 && options.join_addr.empty();
   const std::chrono::milliseconds leader_timeout = options.leader_timeout;
   auto node = EmbeddedNode::start(std::move(options));

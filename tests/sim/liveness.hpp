@@ -38,13 +38,12 @@ class Liveness {
     expect(
         "no backup begins",
         [errors = errors_](Process& node, const Done& done) {
-          node.with_store([=](ReplicatedStore& store) {
-            store.backup_source().begin_backup(
-                [=, &store](const seshat::Result<StartedBackup>& start) {
-                  if (!start) return (void)errors->insert(start.error().text);
-                  store.backup_source().end_backup(start->id);
-                  done();
-                });
+          node.with_backups([=](BackupSource& backups) {
+            backups.begin_backup([=, &backups](const seshat::Result<StartedBackup>& start) {
+              if (!start) return (void)errors->insert(start.error().text);
+              backups.end_backup(start->id);
+              done();
+            });
           });
         },
         bound_us_, kSecond);

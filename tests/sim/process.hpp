@@ -19,6 +19,8 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/backup/source.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/node.hpp"
 #include "sim/cached_values.hpp"
@@ -76,6 +78,10 @@ class Process {
                       std::function<bool()> may_change);
   void with_store(std::function<void(ReplicatedStore&)> work) {
     node_->store().post([this, work = std::move(work)] { work(node_->store()); });
+  }
+  void with_backups(std::function<void(BackupSource&)> work) {
+    node_->store().post(
+        [this, work = std::move(work)] { work(*find_part<BackupSource>(node_->add_ons())); });
   }
   void begin_stop() {
     node_->store().post([this] { node_->begin_shutdown(); });

@@ -72,13 +72,10 @@ class SimulatedServer final : public ServerControl {
   void on_pause_changed() override {}
   std::size_t publish(const PublishedMessage&) override { return 0; }
   [[nodiscard]] bool try_subscribe_to_peers() override { return true; }
-  void start_bgsave() override {}
-  [[nodiscard]] const BgsaveStatus& save_status() const override { return save_; }
   void shut_down() override {}
 
  private:
   const World& world_;
-  BgsaveStatus save_;
 };
 
 class Sessions final {

@@ -14,19 +14,6 @@ class FakeReports : public KeyChangeTracker {
   void stop_tracking_changed_keys(GroupId /*group*/) override {}
 };
 
-class FakeBackups : public BackupSource {
- public:
-  void begin_backup(const std::function<void(Result<StartedBackup>)>& done) override {
-    done(Error{"ERR backups are not available here"});
-  }
-  void read_next_records(std::uint64_t /*id*/,
-                         const std::function<void(Result<std::string>)>& done) override {
-    done(Error{"ERR backups are not available here"});
-  }
-  void include_acl_users(std::uint64_t /*id*/) override {}
-  void end_backup(std::uint64_t /*id*/) override {}
-};
-
 class FakeStore : public ReplicatedStore {
  public:
   [[nodiscard]] const RoutingTable& routing_table() const override {
@@ -35,7 +22,6 @@ class FakeStore : public ReplicatedStore {
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return default_instance<FakeReports>();
   }
-  [[nodiscard]] BackupSource& backup_source() override { return default_instance<FakeBackups>(); }
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId /*group*/) const override { return true; }
   [[nodiscard]] bool may_have_led_within(GroupId /*group*/, std::uint64_t /*ms*/) const override {
     return false;
@@ -93,7 +79,6 @@ class FakeStore : public ReplicatedStore {
   [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::kNewest; }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
-  [[nodiscard]] bool has_sql() const override { return false; }
 };
 
 }  // namespace seshat::tests

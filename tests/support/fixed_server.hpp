@@ -3,6 +3,7 @@
 #define SESHAT_TESTS_SUPPORT_FIXED_SERVER_HPP
 
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <optional>
 #include <span>
@@ -11,14 +12,44 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/backup/source.hpp"
 #include "seshat/server/control.hpp"
 
 namespace seshat::tests {
+
+// The test decides when a backup begins, and which records it has.
+struct FakeBackups final : AddOnPart, BackupSource {
+  void begin_backup(const std::function<void(Result<StartedBackup>)>& done) override {
+    to_begin.push_back(done);
+  }
+  void begin_next(std::uint64_t id) {
+    const auto done = to_begin.front();
+    to_begin.pop_front();
+    done(StartedBackup{id, {}});
+  }
+  void read_next_records(std::uint64_t /*id*/,
+                         const std::function<void(Result<std::string>)>& done) override {
+    const std::string piece = pieces.empty() ? "" : pieces.front();
+    if (!pieces.empty()) pieces.pop_front();
+    done(piece);
+  }
+  void include_acl_users(std::uint64_t /*id*/) override {}
+  void end_backup(std::uint64_t id) override { ended.push_back(id); }
+  void start_bgsave() override { save.is_running = true; }
+  [[nodiscard]] const BgsaveStatus& save_status() const override { return save; }
+  [[nodiscard]] SqlState sql_state() const override { return SqlState::kNone; }
+
+  std::deque<std::function<void(Result<StartedBackup>)>> to_begin;
+  std::deque<std::string> pieces;
+  std::vector<std::uint64_t> ended;
+  BgsaveStatus save;
+};
 
 // Three nodes, of which 1 is this one and 2 leads; 3 is down.
 class FixedServer : public ServerControl {
  public:
   FixedServer() {
+    add_on_parts.push_back(&backups);
     shown.self = NodeId{1};
     shown.epoch = Term{7};
     shown.has_any_leader = true;
@@ -75,8 +106,6 @@ class FixedServer : public ServerControl {
     questions.push_back(question);
     done(answer ? EncodedPeerResponses{answer(question)} : EncodedPeerResponses{});
   }
-  void start_bgsave() override { save.is_running = true; }
-  [[nodiscard]] const BgsaveStatus& save_status() const override { return save; }
   void shut_down() override { is_shutting_down = true; }
 
   std::vector<std::string> questions;                     // for other nodes
@@ -95,7 +124,7 @@ class FixedServer : public ServerControl {
   std::vector<std::string> published;  // PUBLISH and SPUBLISH
   std::function<std::size_t(const PublishedMessage&)> on_publish;
   bool hears_others = true;
-  BgsaveStatus save;
+  FakeBackups backups;
 };
 
 }  // namespace seshat::tests

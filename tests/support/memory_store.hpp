@@ -79,7 +79,7 @@ inline CallReply call_reply(CallStatus status, std::string reason = {}) {
 }
 
 // Proposals and reads wait in the order they came until the test lets them go.
-class MemoryStore final : public FakeStore, public FakeBackups {
+class MemoryStore final : public FakeStore {
  public:
   struct Proposed {
     GroupId group;
@@ -168,16 +168,6 @@ class MemoryStore final : public FakeStore, public FakeBackups {
     administered.push_back({request, std::move(done)});
   }
 
-  [[nodiscard]] BackupSource& backup_source() override { return *this; }
-  void begin_backup(const std::function<void(Result<StartedBackup>)>& done) override {
-    backups_to_begin.push_back(done);
-  }
-  void read_next_records(std::uint64_t /*id*/,
-                         const std::function<void(Result<std::string>)>& done) override {
-    done(backup_pieces.empty() ? std::string() : take(backup_pieces));
-  }
-  void end_backup(std::uint64_t id) override { ended_backups.push_back(id); }
-
   // Removals are remembered by key, so that a WATCH need not ask for that first.
   void keep_removals(Index since = Index{1}) {
     AppliedState state;
@@ -199,7 +189,6 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   void read_next() { take(reads).waiter->on_read_allowed(); }
   // The cluster answers the oldest administration.
   void finish_admin(const CallReply& reply) { take(administered).done(reply); }
-  void begin_next_backup(std::uint64_t id) { take(backups_to_begin)(StartedBackup{id, {}}); }
   void fail_next_read(Refusal refused) { take(reads).waiter->on_failed(refused); }
   // The pool and the loop do what waits for them.
   void finish_disk_reads() {
@@ -233,9 +222,6 @@ class MemoryStore final : public FakeStore, public FakeBackups {
   std::deque<std::function<void()>> awaiting;
   std::deque<Administered> administered;
   std::optional<CallReply> admin_reply;  // set: the answer comes at once
-  std::deque<std::function<void(Result<StartedBackup>)>> backups_to_begin;
-  std::deque<std::string> backup_pieces;
-  std::vector<std::uint64_t> ended_backups;
   Index last_index;
   mutable std::map<GroupId, Index> applied;
 

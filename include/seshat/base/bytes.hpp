@@ -186,6 +186,12 @@ class InputBuffer {
   std::size_t size_ = 0;
 };
 
+// Appends the size of `bytes` as a varint, and then the bytes.
+inline void append_length_prefixed(std::string_view bytes, std::string& out) {
+  append_varint(out, bytes.size());
+  out += bytes;
+}
+
 }  // namespace seshat
 
 #endif  // SESHAT_BASE_BYTES_HPP

@@ -54,10 +54,9 @@ namespace seshat {
   return parts;
 }
 
-[[nodiscard]] inline std::string join_strings(std::span<const std::string> texts,
-                                              std::string_view separator) {
+[[nodiscard]] inline std::string join_strings(const auto& texts, std::string_view separator) {
   std::string joined;
-  for (const std::string& text : texts) {
+  for (const auto& text : texts) {
     if (!joined.empty()) joined += separator;
     joined += text;
   }

@@ -37,6 +37,7 @@
 #include "seshat/cluster/origin.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/address.hpp"
+#include "seshat/format/add_on_list.hpp"
 #include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
@@ -161,6 +162,7 @@ class Membership {
       awaited_copies_.erase(self_.node_id);
       stored_membership_ = forked_record(std::move(record), self_.cluster_id, self_.fork_addrs);
     }
+    update_disabled_add_ons();
   }
   // Returns whether a record of another cluster in this node's log can be explained by a fork.
   [[nodiscard]] bool may_inherit_records() const {
@@ -219,6 +221,15 @@ class Membership {
            std::ranges::none_of(stored_membership_->members, [](const auto& member) {
              return is_active_or_joining(member.second) && lacks_lua(member.second.capabilities);
            });
+  }
+  // Returns the add-ons whose commands may enter a log (format/add_on_list.hpp).
+  [[nodiscard]] std::string add_ons() const {
+    return stored_membership_ ? stored_membership_->add_ons : add_ons_of_founders();
+  }
+  // Returns the names of this program's other add-ons, with spaces between. Usually there are none.
+  [[nodiscard]] const std::string& disabled_add_ons() const {
+    if (!stored_membership_) update_disabled_add_ons();
+    return disabled_add_ons_;
   }
   // Returns the reply to a node that asks to join. Call it on the leader of the system group.
   [[nodiscard]] CallReply make_join_reply(const Hello& hello) const;
@@ -313,6 +324,20 @@ class Membership {
     initial_members_ = std::move(addresses);
     self_.bootstrap_settings_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
+  // Returns the add-ons that this node shares with the peers that it has met. A cluster that holds
+  // its version gets none that release 1.2 lacks.
+  [[nodiscard]] std::string add_ons_of_founders() const {
+    const auto allowed_by = [](const Hello& hello) {
+      return hello.blocks_version_upgrade ? add_on_list::common(hello.add_ons, "") : hello.add_ons;
+    };
+    std::string list = allowed_by(self_);
+    for (const auto& [id, hello] : peer_hellos_)
+      list = add_on_list::common(list, allowed_by(hello));
+    return list;
+  }
+  void update_disabled_add_ons() const {
+    disabled_add_ons_ = add_on_list::missing_in(add_ons(), self_.add_ons);
+  }
   // Copies the attributes that a node reports in its handshake into its membership entry `info`.
   static void copy_from_hello(const Hello& hello, NodeInfo& info) {
     info.incarnation = hello.incarnation;
@@ -402,6 +427,7 @@ class Membership {
   std::vector<std::uint64_t> fenced_incarnations_;
   // The cluster's member list, as stored in the system group; nullopt: not known yet.
   std::optional<ClusterMembership> stored_membership_;
+  mutable std::string disabled_add_ons_;
   bool is_record_inherited_ = false;
   std::map<NodeId, std::string> awaited_copies_;
 };
@@ -534,6 +560,7 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
     for (const auto& [id, hello] : peer_hellos_)
       version = std::min(version, version_allowed_by(hello));
     next_record.version = record_format_version(version);
+    next_record.add_ons = add_ons_of_founders();
   }
   for (auto& [id, info] : next_record.members) {
     const auto peer = peer_hellos_.find(id);
@@ -553,17 +580,25 @@ inline std::optional<ClusterMembership> Membership::next_record_to_propose(
 inline std::optional<ClusterMembership> Membership::membership_with_upgraded_version(
     const std::function<bool(NodeId)>& is_connected) const {
   ClusterVersion max_common_version = version_allowed_by(self_);
-  if (!stored_membership_ || max_common_version <= stored_membership_->cluster_version())
+  if (!stored_membership_ ||
+      (max_common_version <= stored_membership_->cluster_version() && disabled_add_ons_.empty()))
     return std::nullopt;
+  std::string common_add_ons = self_.add_ons;
+  bool is_held = self_.blocks_version_upgrade;
   for (const auto& [id, info] : stored_membership_->members) {
     if (id == self_.node_id || info.state == MemberState::kRemoved) continue;
     const auto peer = peer_hellos_.find(id);
     if (peer == peer_hellos_.end() || !is_connected(id)) return std::nullopt;
     max_common_version = std::min(max_common_version, version_allowed_by(peer->second));
+    common_add_ons = add_on_list::common(common_add_ons, peer->second.add_ons);
+    is_held = is_held || peer->second.blocks_version_upgrade;
   }
-  if (max_common_version <= stored_membership_->cluster_version()) return std::nullopt;
   ClusterMembership next_record = *stored_membership_;
-  next_record.version = record_format_version(max_common_version);
+  if (max_common_version > next_record.cluster_version())
+    next_record.version = record_format_version(max_common_version);
+  if (!is_held && add_on_list::missing_in(common_add_ons, next_record.add_ons).empty())
+    next_record.add_ons = common_add_ons;
+  if (next_record == *stored_membership_) return std::nullopt;
   ++next_record.membership_version;
   return next_record;
 }
@@ -650,6 +685,8 @@ inline CallReply Membership::make_join_reply(const Hello& hello) const {
                       ": start it with the same version of seshat, and "
                       "with an empty node.data_dir"};
   }
+  if (auto problem = add_on_list::find_problem(hello.add_ons, add_ons()); !problem.empty())
+    return {CallStatus::kRefused, node_name + ": " + problem};
   if (lacks_lua(hello.capabilities) && all_members_support_lua()) {
     return {CallStatus::kRefused,
             node_name +

@@ -30,6 +30,7 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/add_on.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/config/address.hpp"
@@ -93,7 +94,7 @@ struct SettingDefinition {
   }
 };
 
-// Returns all settings, in the order of seshat.toml.example.
+// Returns all settings, in the order of seshat.toml.example, and then those of further add-ons.
 [[nodiscard]] std::span<const SettingDefinition> setting_definitions();
 
 // Returns the names of all sections, in the order of seshat.toml.example.
@@ -136,16 +137,23 @@ inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
+template <class Type, class Tuple>
+inline constexpr bool kIsInTuple = false;
+template <class Type, class... Types>
+inline constexpr bool kIsInTuple<Type, std::tuple<Types...>> = (std::same_as<Type, Types> || ...);
+
 // Returns the section that contains a field, for example config.raft for &Config::Raft::lease_ms.
 template <class Section, class Field>
 constexpr auto& section_of_field(auto& config, Field Section::* /*field*/) {
   auto sections =
       std::tie(config.node, config.cluster, config.peer_tls, config.raft, config.client,
                config.admin, config.sql, config.log, config.trace, config.limits, config.storage);
-  if constexpr (std::is_const_v<std::remove_reference_t<decltype(config)>>) {
-    return std::get<const Section&>(sections);
+  using Reference = std::conditional_t<std::is_const_v<std::remove_reference_t<decltype(config)>>,
+                                       const Section&, Section&>;
+  if constexpr (kIsInTuple<Reference, decltype(sections)>) {
+    return std::get<Reference>(sections);
   } else {
-    return std::get<Section&>(sections);
+    return config.template section<Section>();
   }
 }
 
@@ -470,19 +478,27 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
 // Bodies: the table
 // ---------------------------------------------------------------------------------------------
 
-inline std::span<const SettingDefinition> setting_definitions() { return kSettingDefinitions; }
+inline std::span<const SettingDefinition> setting_definitions() {
+  static const std::vector<SettingDefinition> kAll = [] {
+    std::vector<SettingDefinition> all(kSettingDefinitions.begin(), kSettingDefinitions.end());
+    for (const AddOn& add_on : installed_add_ons())
+      all.insert(all.end(), add_on.settings.begin(), add_on.settings.end());
+    return all;
+  }();
+  return kAll;
+}
 
 inline std::vector<std::string> section_names() {
   std::vector<std::string> names;
-  for (const SettingDefinition& setting : kSettingDefinitions) {
+  for (const SettingDefinition& setting : setting_definitions()) {
     if (names.empty() || names.back() != setting.section()) names.emplace_back(setting.section());
   }
   return names;
 }
 
 inline const SettingDefinition* find_setting(std::string_view path) {
-  const auto found = std::ranges::find(kSettingDefinitions, path, &SettingDefinition::path);
-  return found == kSettingDefinitions.end() ? nullptr : &*found;
+  const auto found = std::ranges::find(setting_definitions(), path, &SettingDefinition::path);
+  return found == setting_definitions().end() ? nullptr : &*found;
 }
 
 inline std::string environment_variable_name(const SettingDefinition& setting) {

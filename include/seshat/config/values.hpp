@@ -8,6 +8,7 @@
 #define SESHAT_CONFIG_VALUES_HPP
 
 #include <algorithm>
+#include <any>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -216,6 +217,28 @@ struct Config {
     std::uint64_t memory_mb = default_memory_mb();  // memory_budget.hpp divides it
     friend bool operator==(const Storage&, const Storage&) = default;
   } storage;
+
+  // The settings of further add-ons: one struct for each, made when it is first changed.
+  struct AddOnSections {
+    std::vector<std::any> structs;
+    // std::any can't be compared.
+    friend bool operator==(const AddOnSections&, const AddOnSections&) { return true; }
+  } add_on_sections;
+  template <class Section>
+  [[nodiscard]] const Section& section() const {
+    static const Section kDefaults;
+    for (const std::any& each : add_on_sections.structs) {
+      if (const auto* found = std::any_cast<Section>(&each)) return *found;
+    }
+    return kDefaults;
+  }
+  template <class Section>
+  [[nodiscard]] Section& section() {
+    for (std::any& each : add_on_sections.structs) {
+      if (auto* found = std::any_cast<Section>(&each)) return *found;
+    }
+    return add_on_sections.structs.emplace_back().emplace<Section>();
+  }
 
   // A port on the host of node.client_addr, and the setting that opens it.
   struct ClientListenPort {

@@ -36,6 +36,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
+#include "seshat/format/add_on_list.hpp"
 #include "seshat/format/fields.hpp"
 #include "seshat/format/protobuf.hpp"
 #include "seshat/format/raft_types.hpp"
@@ -395,6 +396,10 @@ inline Result<void> decode_operation_into(Operation& operation, std::string_view
     return detail::damaged_record_error("Operation", "its type is unknown");
   if (has_scripts(operation.type) && lacks_lua(kThisBuildCapabilities))
     return Error{"Operation has a script, but this build of seshat has no Lua"};
+  if (has_scripts(operation.type)) {
+    const std::string problem = add_on_list::find_problem(add_on_list::own(), operation.add_ons);
+    if (!problem.empty()) return Error{problem};
+  }
   operation.cluster_version =
       static_cast<ClusterVersion>(version - std::min(version, kFirstReleaseOperationVersion));
   return {};

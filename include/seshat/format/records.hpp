@@ -334,6 +334,8 @@ struct Operation {
   bool must_not_publish = false;
   // What PUBLISH in its scripts counts (format/subscriber_list.hpp).
   std::string_view subscribers = {};
+  // The add-ons whose commands its scripts may call (format/add_on_list.hpp).
+  std::string_view add_ons = {};
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };
@@ -378,6 +380,7 @@ struct ClusterMembership {
   // SQL commits. It is 0 in the first history.
   std::uint64_t sql_recovery_id = 0;
   std::uint64_t last_backup_at_ms = 0;  // Unix time of the last complete backup; 0: none
+  std::string add_ons = {};  // since 2.0: those that all members need (format/add_on_list.hpp)
 
   // The format version of this record, which also determines the cluster version.
   std::uint32_t version = 1;
@@ -598,6 +601,7 @@ struct Hello {
   // Since 2.0: the sender's settings with these names (config/client_port.hpp).
   std::uint16_t cluster_port_offset = 0;
   std::uint16_t sentinel_port_offset = 0;
+  std::string add_ons = {};  // since 2.0: those of the sender's program (format/add_on_list.hpp)
 
   [[nodiscard]] ClusterVersion max_cluster_version() const {
     return cluster_version_of_record(max_record_version);

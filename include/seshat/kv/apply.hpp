@@ -38,6 +38,7 @@ struct CommandToApply {
   DiskSpaceState disk_state = {};      // decides whether the script may add data
   std::uint32_t database_count = kStandardDatabaseCount;  // for MOVE, SWAPDB and COPY
   std::string_view subscribers = {};                      // see Operation::subscribers
+  std::string_view add_ons = {};                          // see Operation::add_ons
 };
 
 namespace kv {

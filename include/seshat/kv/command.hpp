@@ -6,8 +6,8 @@
 // The entry answers everything that clients ask about a command (COMMAND, COMMAND DOCS, arity
 // errors, which arguments are keys). The field `kind` decides how the command runs.
 //
-// Each header in kv/commands/ ends with a table of its commands. kv/commands.hpp finds them by
-// name. server/commands.hpp adds the commands that concern the server instead of keys.
+// Each header with commands ends with a table of them. kv/commands.hpp finds them by name.
+// server/commands.hpp adds the commands that concern the server instead of keys.
 //
 // Threads: a read function may run on any thread. Writes run on the thread that applies entries.
 #ifndef SESHAT_KV_COMMAND_HPP
@@ -17,7 +17,6 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
-#include <initializer_list>
 #include <optional>
 #include <span>
 #include <string>
@@ -26,6 +25,8 @@
 #include <variant>
 #include <vector>
 
+#include "seshat/add_on.hpp"
+#include "seshat/format/add_on_list.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
 #include "seshat/kv/key_access_times.hpp"
@@ -37,6 +38,7 @@
 namespace seshat {
 
 struct Command;
+class InFlightRequests;                          // defined in server/requests.hpp
 struct LocalCall;                                // defined in server/control.hpp
 using Args = std::span<const std::string_view>;  // a command's name, followed by its arguments
 
@@ -97,6 +99,8 @@ struct ReadCall {
   // The Seshat release whose behavior the command must follow. Only a read that runs as part of a
   // log entry may have to follow an older release.
   ClusterVersion cluster_version = ClusterVersion::kNewest;
+  // In a log entry, Operation::add_ons. Otherwise a script may call all commands of this program.
+  std::optional<std::string_view> add_ons = {};
   // The work limit for a script, in Lua instructions. The limit does not apply on a thread that
   // must return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
@@ -280,6 +284,10 @@ using ConsumerGroupFunction = std::string_view (*)(Args args);
 // Builds an AdminRequest from the arguments. If the function returns an error text, the request is
 // not sent.
 using AdminFunction = std::optional<std::string> (*)(Args args, AdminRequest& request);
+// Begins a request that may wait, with InFlightRequests::add(), or answers it at once.
+using RequestFunction = void (*)(InFlightRequests& requests, const Command& command, Args args);
+// Returns the error text for a write that must not enter the log now, or "".
+using RefusalFunction = std::string_view (*)(const ReplicatedStore& store, Args args);
 
 enum class CommandKind : std::uint8_t {
   kContainer,  // has no function of its own, only subcommands
@@ -289,13 +297,11 @@ enum class CommandKind : std::uint8_t {
   kWrite,      // changes keys when its log entry is applied, on every replica
   kAdmin,      // turns its arguments into an AdminRequest, which the cluster carries out
   kLocal,      // answers from the session and the server, and never touches Raft
+  kRequest,    // runs by Command::request; it is audited, and not allowed in a transaction
   // The remaining kinds are local commands that need special handling. Most of their code is in
   // server/requests/executor.hpp.
   kExec,
   kChangeUsers,
-  kBackup,
-  kSql,
-  kRdbSync,
   kCountSubscribers,
   kWaitForReplicas,
   kChangeSettings,
@@ -320,6 +326,7 @@ enum CommandFlag : std::uint32_t {
   kDangerous = 1U << 12,
   kPubSub = 1U << 13,
   // Properties that COMMAND does not show
+  kDropsSlowWrites = 1U << 14,      // as SCRIPT KILL does (server/requests/script_kill.hpp)
   kAllowedOnFollowers = 1U << 15,   // as in Redis, followers serve the command without READONLY
   kReturnsValues = 1U << 16,        // the reply may contain a stored value for each key
   kReturnsValueWithGet = 1U << 17,  // like kReturnsValues, but only with the option GET
@@ -440,7 +447,8 @@ struct Command {
   OptionalFunction<WriteFunction> write = {};
   OptionalFunction<LocalFunction> local = {};
   OptionalFunction<AdminFunction> admin = {};
-  int arity = 0;  // number of arguments, including the name; -N: at least N
+  RequestFunction request = nullptr;  // needs the kind kRequest
+  int arity = 0;                      // number of arguments, including the name; -N: at least N
   std::uint32_t flags = 0;
   KeyPositions keys = {};
   std::string_view group = {};  // the command group that COMMAND DOCS shows
@@ -459,6 +467,7 @@ struct Command {
   // Returns whether a request of this write command only reads. Such a request runs as the
   // command's "_ro" variant. Only BITFIELD sets this field.
   IsReadOnlyFunction is_read_only_request = nullptr;
+  RefusalFunction find_refusal = nullptr;
   // How the command's RESP3 reply is converted for RESP2 clients.
   Resp2Conversion resp2_conversion = Resp2Conversion::kStandard;
   AccessScope access_scope = AccessScope::kKeys;
@@ -522,11 +531,28 @@ using CommandTable = std::span<const Command>;
   return find_command(command->subcommands, args[1]);
 }
 
+// Returns the error for `command` if it belongs to one of `disabled_add_ons`, or else "". See
+// ReplicatedStore::disabled_add_ons().
+[[nodiscard]] inline std::string disabled_command_error(const Command& command,
+                                                        std::string_view disabled_add_ons) {
+  if (disabled_add_ons.empty()) return {};
+  for (const AddOn& add_on : installed_add_ons()) {
+    for (const CommandTable table : add_on.key_commands) {
+      if (find_command_by_full_name(table, command.name) != nullptr &&
+          add_on_list::parse(disabled_add_ons).contains(add_on.name))
+        return "ERR '" + std::string(command.name) + "' needs the add-on " +
+               std::string(add_on.name) +
+               " on all nodes: upgrade them, and check that none has cluster.auto_upgrade = false";
+    }
+  }
+  return {};
+}
+
 // The commands of several tables, sorted by name, with a hash table of their names.
 class CommandIndex {
  public:
   // Indexes those commands and subcommands of `tables` that exist in this cluster version.
-  explicit CommandIndex(std::initializer_list<CommandTable> tables,
+  explicit CommandIndex(const std::vector<CommandTable>& tables,
                         ClusterVersion version = ClusterVersion::kNewest);
   CommandIndex(const CommandIndex&) = delete;
   CommandIndex& operator=(const CommandIndex&) = delete;
@@ -631,8 +657,7 @@ inline void record_key_accesses(KeyAccessTimes* access_times, const Command& com
 // Bodies
 // =================================================================================================
 
-inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
-                                  ClusterVersion version) {
+inline CommandIndex::CommandIndex(const std::vector<CommandTable>& tables, ClusterVersion version) {
   for (const CommandTable table : tables) {
     commands_.insert(commands_.end(), table.begin(), table.end());
   }
@@ -648,6 +673,8 @@ inline CommandIndex::CommandIndex(std::initializer_list<CommandTable> tables,
     command.subcommands = filtered_subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
+  raft::require(std::ranges::adjacent_find(commands_, {}, &Command::name) == commands_.end(),
+                "two commands have the same name");
   raft::require(commands_.size() * 2 < kBucketCount,
                 "there are too many commands for CommandIndex");
   for (std::size_t i = 0; i < commands_.size(); ++i) {

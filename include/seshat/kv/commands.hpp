@@ -1,28 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/commands.hpp - looks up the commands that access keys, by name.
 //
-//   kv/commands/string.hpp: functions, and their table ─┐
-//   add_ons/types/hash.hpp                               ─┼──> command_index() ──> find({"get", "k"})
-//   ...                                                ─┘
+//   kv/commands/string.hpp, key.hpp, scan.hpp ─┬──> command_index() ──> find({"get", "k"})
+//   AddOn::key_commands                       ─┘
 //
-// To add a command, write one function and add one entry to the table in the same header
-// (docs/adding-a-command.md). Commands about the node, the cluster and the connection are in
-// server/commands.hpp.
+// Commands about the node, the cluster and the connection are in server/commands.hpp.
 //
 // Build:   with SESHAT_SEPARATE_UNITS, only src/units/commands.cpp includes the commands.
 // Threads: any.
 #ifndef SESHAT_KV_COMMANDS_HPP
 #define SESHAT_KV_COMMANDS_HPP
 
+#include <string_view>
+#include <vector>
+
 #include "seshat/kv/command.hpp"
 
 namespace seshat::kv {
 
-// Returns the lookup table of all commands that access keys. It is a template to save build time:
-// only src/units/commands.cpp has to instantiate it.
+// Returns the commands of the core. It is a template, so that only one unit has to compile them.
 template <class = void>
-[[nodiscard]] const CommandIndex& command_index();
+[[nodiscard]] std::vector<CommandTable> core_command_tables();
 
+// Returns the commands of the core, and of the installed add-ons in `list` (format/add_on_list.hpp).
+[[nodiscard]] inline std::vector<CommandTable> command_tables(std::string_view list) {
+  std::vector<CommandTable> tables = core_command_tables();
+  for (const AddOn& add_on : installed_add_ons()) {
+    if (add_on_list::parse(list).contains(add_on.name))
+      tables.insert(tables.end(), add_on.key_commands.begin(), add_on.key_commands.end());
+  }
+  return tables;
+}
+
+[[nodiscard]] inline const CommandIndex& command_index() {
+  static const CommandIndex kIndex(command_tables(add_on_list::own()));
+  return kIndex;
+}
 inline CommandTable commands() { return command_index().all_commands(); }
 // Returns the command that `args` names, or null if there is none.
 inline const Command* find(Args args) { return command_index().find(args); }
@@ -30,54 +43,13 @@ inline const Command* find(Args args) { return command_index().find(args); }
 }  // namespace seshat::kv
 
 #if !defined(SESHAT_SEPARATE_UNITS) || defined(SESHAT_COMMANDS_UNIT)
-#include "seshat/add_ons/backup/dumps.hpp"
-#include "seshat/add_ons/backup/import_commands.hpp"
-#include "seshat/add_ons/script/function_commands.hpp"
-#include "seshat/add_ons/script/script_commands.hpp"
-#include "seshat/add_ons/types/bit.hpp"
-#include "seshat/add_ons/types/blocking.hpp"
-#include "seshat/add_ons/types/geo.hpp"
-#include "seshat/add_ons/types/hash.hpp"
-#include "seshat/add_ons/types/hash_expiry.hpp"
-#include "seshat/add_ons/types/hyperloglog.hpp"
-#include "seshat/add_ons/types/list.hpp"
-#include "seshat/add_ons/types/set.hpp"
-#include "seshat/add_ons/types/sort.hpp"
-#include "seshat/add_ons/types/sorted_set.hpp"
-#include "seshat/add_ons/types/sorted_set_algebra.hpp"
-#include "seshat/add_ons/types/stream.hpp"
-#include "seshat/add_ons/types/stream_deletion.hpp"
-#include "seshat/add_ons/types/stream_group.hpp"
-#include "seshat/add_ons/types/stream_info.hpp"
 #include "seshat/kv/commands/key.hpp"
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/kv/commands/string.hpp"
 
 template <class>
-const seshat::CommandIndex& seshat::kv::command_index() {
-  static const CommandIndex kCommandIndex({bit_commands::kCommands,
-                                           hyperloglog_commands::kCommands,
-                                           string_commands::kCommands,
-                                           blocking_commands::kCommands,
-                                           geo_commands::kCommands,
-                                           hash_commands::kCommands,
-                                           hash_commands::kHashExpiryCommands,
-                                           import_commands::kCommands,
-                                           stream_group_commands::kEntryDeletionCommands,
-                                           key_commands::kCommands,
-                                           key_commands::kDumpRestoreCommands,
-                                           key_commands::kScanCommands,
-                                           list_commands::kCommands,
-                                           set_commands::kCommands,
-                                           sort_commands::kCommands,
-                                           sorted_set_commands::kSetOperationCommands,
-                                           sorted_set_commands::kCommands,
-                                           stream_commands::kCommands,
-                                           stream_group_commands::kCommands,
-                                           stream_group_commands::kStreamInfoCommands,
-                                           function_commands::kCommands,
-                                           script_commands::kCommands});
-  return kCommandIndex;
+std::vector<seshat::CommandTable> seshat::kv::core_command_tables() {
+  return {string_commands::kCommands, key_commands::kCommands, key_commands::kScanCommands};
 }
 #endif
 

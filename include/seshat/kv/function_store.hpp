@@ -25,7 +25,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/glob.hpp"
 #include "seshat/base/keyed_hash.hpp"
@@ -93,14 +92,14 @@ class LibraryListReader {
 };
 
 inline void append_library(const FunctionLibrary& library, std::string& out) {
-  backup::append_length_prefixed(library.name, out);
-  backup::append_length_prefixed(library.sha1, out);
+  append_length_prefixed(library.name, out);
+  append_length_prefixed(library.sha1, out);
   append_varint(out, library.functions.size());
   for (const script::LibraryFunction& function : library.functions) {
-    backup::append_length_prefixed(function.name, out);
+    append_length_prefixed(function.name, out);
     append_varint(out, function.flags);
     append_varint(out, function.description ? 1 : 0);
-    if (function.description) backup::append_length_prefixed(*function.description, out);
+    if (function.description) append_length_prefixed(*function.description, out);
   }
 }
 

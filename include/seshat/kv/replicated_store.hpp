@@ -18,7 +18,6 @@
 #include <optional>
 #include <string>
 
-#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
@@ -53,21 +52,6 @@ struct ShardView {
   std::uint32_t storage_number = 0;  // of the read's database
   std::uint64_t applied_time_ms = 0;
   std::uint64_t flushed_bytes = 0;  // see Storage::flushed_bytes(); set only by hold_view()
-};
-
-// A backup that has begun: its id for further calls, and its metadata.
-struct StartedBackup {
-  std::uint64_t id = 0;
-  backup::BackupInfo info;
-};
-
-// The status of BGSAVE, which writes an RDB file on this node.
-struct BgsaveStatus {
-  bool is_running = false;
-  std::uint64_t last_saved_at_secs = 0;  // Unix time of the last save, or of the node's start
-  std::string last_error = {};           // why the last save failed; empty if it succeeded
-  std::uint64_t started_at_ms = 0;       // start of the latest save, by ServerControl::now_ms()
-  std::optional<std::uint64_t> last_duration_ms = {};  // nullopt: no save has ended yet
 };
 
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
@@ -106,22 +90,6 @@ class KeyChangeTracker {
   virtual void stop_tracking_changed_keys(GroupId group) = 0;
 };
 
-// The interface for reading backups (add_ons/backup/service.hpp). Each `done` is called once, on the event
-// loop, perhaps before the call returns. Errors are texts for the client, such as "ERR busy: ...".
-class BackupSource {
- public:
-  virtual ~BackupSource() = default;
-  // Starts a backup that contains every write acknowledged before this call.
-  virtual void begin_backup(const std::function<void(Result<StartedBackup>)>& done) = 0;
-  // Passes the next records (backup/record.hpp) to `done`, or an empty string at the end.
-  virtual void read_next_records(std::uint64_t backup_id,
-                                 const std::function<void(Result<std::string>)>& done) = 0;
-  // Adds the ACL users to the backup. Must be called before the first read_next_records().
-  virtual void include_acl_users(std::uint64_t backup_id) = 0;
-  // Ends the backup `backup_id`, and releases its snapshots.
-  virtual void end_backup(std::uint64_t backup_id) = 0;
-};
-
 // The interface through which commands read and write the replicated keys.
 class ReplicatedStore {
  public:
@@ -130,7 +98,6 @@ class ReplicatedStore {
   // place.
   [[nodiscard]] virtual const RoutingTable& routing_table() const = 0;
   [[nodiscard]] virtual KeyChangeTracker& key_change_tracker() = 0;
-  [[nodiscard]] virtual BackupSource& backup_source() = 0;
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] virtual std::optional<bool> is_leader_of(GroupId group) const = 0;
   // Returns whether this node may have led the group within the last `period_ms`. If so, a Redis
@@ -224,6 +191,9 @@ class ReplicatedStore {
                                                             bool is_readonly_client) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
+  // Returns the names of this program's add-ons that not all members have, with spaces between.
+  // Their commands must not enter a log.
+  [[nodiscard]] virtual std::string_view disabled_add_ons() const { return {}; }
   // Returns whether every node of the cluster can run scripts.
   [[nodiscard]] virtual bool all_nodes_have_lua() const = 0;
   // Runs `work` on the event loop. Any thread may call post().
@@ -243,11 +213,6 @@ class ReplicatedStore {
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
   virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;
-
-  // Returns whether the cluster also has an SQL database, which needs a backup of its own.
-  [[nodiscard]] virtual bool has_sql() const = 0;
-  // Returns whether this node still has the files of an SQL database that is turned off.
-  [[nodiscard]] virtual bool has_unused_sql_files() const { return false; }
 };
 
 }  // namespace seshat

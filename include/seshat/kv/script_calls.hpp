@@ -13,12 +13,15 @@
 
 #include <array>
 #include <cstdint>
+#include <map>
+#include <mutex>
 #include <optional>
 #include <string>
 #include <string_view>
 
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/command_info.hpp"
+#include "seshat/kv/commands.hpp"
 #include "seshat/kv/permissions.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/slots.hpp"
@@ -56,12 +59,17 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 });
 // clang-format on
 
-// Returns the commands that scripts see in a cluster of this version.
-[[nodiscard]] inline const CommandIndex& commands_for_scripts(ClusterVersion version) {
-  static const CommandIndex kPrevious({kv::commands(), kKeylessCommands},
-                                      ClusterVersion::kPrevious);
-  static const CommandIndex kNewest({kv::commands(), kKeylessCommands}, ClusterVersion::kNewest);
-  return version == ClusterVersion::kNewest ? kNewest : kPrevious;
+// Returns the commands that scripts see in a cluster with this version and these add-ons.
+[[nodiscard]] inline const CommandIndex& commands_for_scripts(
+    ClusterVersion version, std::optional<std::string_view> add_ons = {}) {
+  static std::mutex mutex;
+  static std::map<std::pair<ClusterVersion, std::string>, CommandIndex> indexes;
+  const std::pair key(version, std::string(add_ons.value_or(add_on_list::own())));
+  const std::lock_guard lock(mutex);
+  if (const auto found = indexes.find(key); found != indexes.end()) return found->second;
+  std::vector<CommandTable> tables = kv::command_tables(key.second);
+  tables.emplace_back(kKeylessCommands);
+  return indexes.try_emplace(key, tables, version).first->second;
 }
 
 // Returns the error text for a command that is unknown or not available to scripts.

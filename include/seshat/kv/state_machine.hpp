@@ -620,7 +620,7 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
                                 args),
            context.operation.disk_state,
            std::min(kMaxDatabases, kStandardDatabaseCount + context.operation.extra_database_count),
-           context.operation.subscribers});
+           context.operation.subscribers, context.operation.add_ons});
   if (is_known_command) return {};
   return Error{"this version of seshat does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +

@@ -8,9 +8,6 @@
 #ifndef SESHAT_NODE_CLIENT_STORE_HPP
 #define SESHAT_NODE_CLIENT_STORE_HPP
 
-#include <unistd.h>
-
-#include "seshat/add_ons/backup/service.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/snapshot_exchange.hpp"
@@ -39,6 +36,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     SnapshotExchange& snapshot_exchange;
     const DiskGuard& disk_guard;
     KeyChangeTracker& key_change_tracker;
+    const NodeAddOns& add_ons;
     // Runs a function on the event loop. Any thread may call it.
     std::function<void(std::function<void()>)> post;
   };
@@ -66,13 +64,13 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   }
 
   [[nodiscard]] RequestForwarder& request_forwarder() { return request_forwarder_; }
+  [[nodiscard]] TransactionCoordinator& coordinator() { return transaction_coordinator_; }
   // Returns whether some shard has no reachable leader now, but should elect one soon.
   [[nodiscard]] bool update_pending_elections() {
     return pending_elections_.update(environment_.groups, environment_.lifecycle.is_serving());
   }
-  // Releases the storage's views that backups and reads hold. Do not use this object afterwards.
+  // Releases the storage's views that reads hold. Do not use this object afterwards.
   void release_views() {
-    backup_service_.reset();
     for (const std::weak_ptr<ShardView>& held_view : held_views_) {
       if (const std::shared_ptr<ShardView> view = held_view.lock()) *view = {};
     }
@@ -163,7 +161,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] KeyChangeTracker& key_change_tracker() override {
     return environment_.key_change_tracker;
   }
-  [[nodiscard]] BackupService& backup_source() override { return *backup_service_; }
   // Returns whether this node leads the group, or nullopt if no leader is known.
   [[nodiscard]] std::optional<bool> is_leader_of(GroupId group) const override {
     if (placement().leader(group) == NodeId{}) return std::nullopt;
@@ -366,6 +363,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return environment_.local_member.membership().cluster_version();
   }
+  [[nodiscard]] std::string_view disabled_add_ons() const override {
+    return environment_.local_member.membership().disabled_add_ons();
+  }
   [[nodiscard]] bool all_nodes_have_lua() const override {
     return environment_.local_member.membership().all_members_support_lua();
   }
@@ -383,16 +383,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       return environment_.snapshot_exchange.snapshot_all_groups(send_reply);
     if (request.action == AdminAction::kCompact) return compact_storage(send_reply);
     environment_.local_member.route_admin_request(request, std::move(send_reply));
-  }
-  [[nodiscard]] bool has_unused_sql_files() const override {
-    return !has_sql() && ::access((environment_.config.node.data_dir + "/sql").c_str(), F_OK) == 0;
-  }
-  [[nodiscard]] bool has_sql() const override {
-    if (environment_.local_member.is_sql_turned_off()) return false;
-    const auto& membership_record = environment_.local_member.membership().record();
-    return environment_.config.sql.enabled ||
-           (membership_record && (membership_record->sql_bootstrap_node_incarnation != 0 ||
-                                  membership_record->has_restored_sql));
   }
   void read_from_disk(GroupId group, DiskReadKind read_kind,
                       std::function<void(const OrderedMap&)> work) override {
@@ -433,26 +423,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.config.limits.request_timeout_secs * 1000 +
            kSlowWriteTimeoutFactor * environment_.write_limits.slow_write_duration_ms();
   }
-  [[nodiscard]] std::unique_ptr<BackupService> make_backup_service() {
-    return std::make_unique<BackupService>(BackupService::Environment{
-        environment_.storage, environment_.clock, environment_.post,
-        [this](GroupId group, Waiter& waiter) { notify_when_caught_up(group, waiter); },
-        [this](GroupId group, Refusal refusal) {
-          const bool may_redirect = routing_table().is_unsharded_cluster() &&
-                                    environment_.config.client.mode == ServerMode::kCluster;
-          return format_refusal_error(group, may_redirect ? std::optional<Slot>(0) : std::nullopt,
-                                      refusal, {});
-        },
-        [this] { return environment_.local_member.membership().cluster_id(); },
-        [this](GroupId group) {
-          return environment_.local_member.placement().find_remote_leadership(group);
-        },
-        [this](NodeId node, const std::string& encoded_request, Waiter& waiter) {
-          request_forwarder_.send_backup_request(node, encoded_request,
-                                                 BackupService::kClientIdleTimeoutMs, waiter);
-        },
-        environment_.local_member.routing(), &transaction_coordinator_});
-  }
   // Releases unused snapshots, compacts this node's storage, and passes the result to `send_reply`.
   void compact_storage(const std::function<void(CallReply)>& send_reply) {
     environment_.snapshot_exchange.release_unused_snapshots();
@@ -492,8 +462,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                 Waiter& waiter) override {
     Result<Operation> operation = codec::decode_operation(encoded_operation);
     // Sizes are not checked here: the node that forwarded the operation has applied its own limits.
-    const kv::Limits no_size_limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
-                                    routing_table().database_count()};
+    kv::Limits no_size_limits{kUnlimitedSize, kUnlimitedSize, kUnlimitedSize, kUnlimitedSize,
+                              routing_table().database_count()};
+    no_size_limits.disabled_add_ons = disabled_add_ons();
     const bool is_valid_operation = operation &&
                                     (!has_scripts(operation->type) || all_nodes_have_lua()) &&
                                     kv::is_proposable(*operation, no_size_limits);
@@ -522,11 +493,15 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   RequestForwarder::SendResult send_rpc(NodeId to, EncodedMessage&& message) override {
     return to_send_result(environment_.local_member.send(to, std::move(message)));
   }
-  // Answers a backup request or a remote read from another node.
+  // Answers a remote read from another node, or its request to an add-on.
   void serve_rpc(EncodedMessageKind kind, GroupId group, const std::string& encoded_request,
                  Waiter& waiter) override {
-    if (kind == EncodedMessageKind::kBackupRequest)
-      return backup_service_->handle_peer_request(encoded_request, waiter);
+    if (kind != EncodedMessageKind::kRemoteRead) {
+      for (const auto& add_on : environment_.add_ons) {
+        if (add_on->try_serve_rpc(kind, encoded_request, waiter)) return;
+      }
+      return waiter.on_failed(Refusal::kNotLeader);
+    }
     if (encoded_request.empty()) return serve_replica_progress(group, waiter);
     remote_read_handler_ != nullptr
         ? remote_read_handler_->execute_read(group, encoded_request, waiter)
@@ -561,13 +536,16 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                                                           : RequestForwarder::SendResult::kNotSent;
   }
   // Adds the CPU and memory limits to `operation` and proposes it. For a script, also records how
-  // full the disks are.
+  // full the disks are, and the cluster's add-ons.
   Index propose_locally(GroupId group, Operation&& operation, Waiter& waiter) {
     environment_.write_limits.attach_resource_limits(operation);
-    if (has_scripts(operation.type))
+    std::string add_ons;
+    if (has_scripts(operation.type)) {
+      operation.add_ons = add_ons = environment_.local_member.membership().add_ons();
       operation.disk_state = operation.type == OperationType::kOutboxScripts
                                  ? DiskSpaceState::kHasRoom
                                  : disk_space_state(group);
+    }
     return environment_.groups[group].propose(std::move(operation), waiter);
   }
   // Returns how full the group's disks are, which limits what a script may write. kLow means nearly
@@ -623,7 +601,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // Tracks the groups that are about to get a leader, so that requests can wait instead of failing.
   PendingElectionTracker pending_elections_{environment_.config, environment_.clock,
                                             environment_.local_member};
-  std::unique_ptr<BackupService> backup_service_ = make_backup_service();
   // The pending calls of run_on_shard_change_or_tick().
   std::vector<ShardChangeWaiter> shard_change_waiters_;
   std::vector<std::weak_ptr<ShardView>> held_views_;

@@ -432,8 +432,9 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
                     .relocated_at_ms = environment_.storage.identity().relocated_at_ms,
                     .cluster_port_offset =
                         static_cast<std::uint16_t>(environment_.config.client.cluster_port_offset),
-                    .sentinel_port_offset = static_cast<std::uint16_t>(
-                        environment_.config.client.sentinel_port_offset)},
+                    .sentinel_port_offset =
+                        static_cast<std::uint16_t>(environment_.config.client.sentinel_port_offset),
+                    .add_ons = add_on_list::own()},
                    environment_.storage.is_new_node(),
                    environment_.storage.identity().fork_addrs},
                   {}),
@@ -444,8 +445,11 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
 inline Result<raft::Restored> ClusterMember::restore_system_group() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, state_machine_);
   if (!restored) return restored;
-  if (state_machine_.restored_membership())
-    membership_.set_record(*state_machine_.restored_membership());
+  if (const auto& record = state_machine_.restored_membership()) {
+    const std::string problem = add_on_list::find_problem(add_on_list::own(), record->add_ons);
+    if (!problem.empty()) return Error{problem};
+    membership_.set_record(*record);
+  }
   const NodeIdentity& identity = environment_.storage.identity();
   if (state_machine_.restored_shard_map())
     placement_.set_shard_map(upgrade_legacy_shard_map(*state_machine_.restored_shard_map()));
@@ -825,6 +829,9 @@ inline void ClusterMember::on_metadata_read(
             ": check cluster.initial_members and node.data_dir",
         kUnsafeDataStopMessage);
   }
+  if (auto problem = add_on_list::find_problem(add_on_list::own(), membership_record.add_ons);
+      !problem.empty())
+    return environment_.stop_on_fatal_error(problem, kJoinFailedMessage);
   Storage& storage = environment_.storage;
   if (storage.identity().cluster_id.empty()) storage.set_cluster_id(membership_record.cluster_id);
   membership_.set_record(membership_record);

@@ -66,9 +66,8 @@ struct NodeEnvironment {
   // Raft settings for all groups. The node sets `id`, `voters` and `seed` itself.
   raft::Config raft_config;
   std::string http_addr = {};  // HTTP address advertised to peers; empty if there is none
-  // Reserves address space for Lua scripts. The argument is the number of additional threads that
-  // apply log entries, and may therefore run scripts.
-  std::function<Result<void>(std::size_t)> reserve_script_memory = [](std::size_t) {
+  // See AddOn::reserve_for_threads.
+  std::function<Result<void>(std::size_t)> reserve_for_threads = [](std::size_t) {
     return Result<void>();
   };
   // Keys move between shards in chunks of about this size. Each chunk is one log entry.

@@ -5,7 +5,7 @@
 //   GroupKind::kData     Shard           node/shard.hpp
 //   GroupKind::kSql      SqlGroup        add_ons/sql/sql_group.hpp
 //
-// To add a kind, derive from Group and add a case to Node::make_group(). The leader of the system
+// To add a kind, derive from Group, and return it from NodeAddOn::find_group(). The leader of the system
 // group adds the new group to the shard map (Placement::desired_shard_map). Every node then opens
 // the group.
 //

@@ -10,7 +10,6 @@
 #ifndef SESHAT_NODE_INBOX_HPP
 #define SESHAT_NODE_INBOX_HPP
 
-#include "seshat/add_ons/sql/sql_group.hpp"
 #include "seshat/base/mailbox.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/history_guard.hpp"
@@ -39,7 +38,7 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     ShardChangeNotifier& shard_change_notifier;
     RoundTripTracker& round_trip_tracker;
     HistoryGuard& history_guard;
-    SqlGroup* sql_group;  // null if SQL is disabled
+    const NodeAddOns& add_ons;
     Logger logger;
     std::function<void()> refresh_placement;
     decltype(ClusterMember::Environment::stop_on_fatal_error) stop_on_fatal_error;
@@ -118,20 +117,20 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   // Queues a frame (a batch of messages) from a peer for the event loop. If the queue is full, the
   // frame is dropped. Raft resends its own messages, but forwarded requests and replies are not
   // resent. So if a dropped frame contains one of those, the connection is closed, which fails the
-  // waiting requests on both nodes. SQL messages have their own limits and are never dropped.
+  // waiting requests on both nodes. Messages of add-ons have their own limits.
   void on_frame(NodeId from, std::uint64_t incarnation, Frame frame) override {
     for (EncodedMessage& message : frame.encoded) {
-      if (!is_sql_message(message) ||
-          (environment_.sql_group != nullptr &&
-           environment_.sql_group->try_receive_off_event_loop(from, message)))
-        continue;
+      const auto takes_it = [&](const auto& add_on) {
+        return add_on->try_receive_at_once(from, message);
+      };
+      if (!is_for_add_on(message) || std::ranges::any_of(environment_.add_ons, takes_it)) continue;
       environment_.mailbox.push_without_wake(
           [this, from, incarnation, message = std::move(message)] {
             if (environment_.local_member.membership().peer_incarnation_matches(from, incarnation))
               dispatch(from, message);
           });
     }
-    std::erase_if(frame.encoded, is_sql_message);
+    std::erase_if(frame.encoded, is_for_add_on);
     if (!has_messages_or_status(frame)) return;
     const bool has_forwarded_messages =
         !frame.forwarded.empty() || !frame.forwarded_replies.empty() || !frame.encoded.empty();
@@ -242,16 +241,16 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
       replica->on_peer_unreachable(peer);
     environment_.request_forwarder.on_peer_down(peer);
     environment_.pubsub_relay.on_peer_down(peer);
-    if (environment_.sql_group != nullptr) environment_.sql_group->on_peer_down(peer);
+    for (const auto& add_on : environment_.add_ons) add_on->on_peer_down(peer);
     environment_.refresh_placement();
   }
   void dispatch(NodeId from, const EncodedMessage& message) {
     if (message.kind == EncodedMessageKind::kShardReport)
       return environment_.shard_change_notifier.receive_report(message.bytes);
-    if (!is_sql_message(message)) return environment_.request_forwarder.receive(from, message);
-    if (environment_.sql_group != nullptr) environment_.sql_group->receive(from, message);
+    if (!is_for_add_on(message)) return environment_.request_forwarder.receive(from, message);
+    for (const auto& add_on : environment_.add_ons) add_on->receive(from, message);
   }
-  [[nodiscard]] static bool is_sql_message(const EncodedMessage& message) {
+  [[nodiscard]] static bool is_for_add_on(const EncodedMessage& message) {
     return message.kind == EncodedMessageKind::kSqlReport ||
            message.kind == EncodedMessageKind::kSqlTunnel;
   }

@@ -14,7 +14,6 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/add_ons/backup/service.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/forwarding.hpp"
 #include "seshat/cluster/history.hpp"
@@ -42,7 +41,6 @@ struct NodeComponents {
   const LocalGroups& groups;
   const SnapshotExchange& snapshot_exchange;
   const RequestForwarder& request_forwarder;
-  const BackgroundSave& background_save;
   const RoundTripTracker& round_trip_tracker;
   const DivergenceDetector& divergence_detector;
   const DiskGuard& disk_guard;
@@ -216,19 +214,6 @@ inline void append_persistence_section(std::string& out, const NodeComponents& n
   append_field(out, "loading", is_restoring_snapshot ? 1 : 0);
   append_field(out, "last_backup_time", last_backup_unix_secs(node));
   append_storage_fields(out, node.storage.stats(), node.storage.disk_low());
-  const BgsaveStatus& save_status = node.background_save.status();
-  const auto format_seconds = [](bool is_known, std::uint64_t duration_ms) {
-    return is_known ? std::to_string(duration_ms / 1000) : "-1";
-  };
-  append_field(out, "rdb_bgsave_in_progress", save_status.is_running ? 1 : 0);
-  append_field(
-      out, "rdb_current_bgsave_time_sec",
-      format_seconds(save_status.is_running, node.clock.now_ms() - save_status.started_at_ms));
-  append_field(out, "rdb_last_bgsave_time_sec",
-               format_seconds(save_status.last_duration_ms.has_value(),
-                              save_status.last_duration_ms.value_or(0)));
-  append_field(out, "rdb_last_save_time", save_status.last_saved_at_secs);
-  append_field(out, "rdb_last_bgsave_status", save_status.last_error.empty() ? "ok" : "err");
   append_field(out, "aof_enabled", 1);  // the Raft log counts as an append-only file
   append_field(out, "aof_last_write_status", node.storage.disk_low() ? "err" : "ok");
   if (is_restoring_snapshot) {  // the size of a snapshot is not known before its end

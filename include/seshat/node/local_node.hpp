@@ -19,7 +19,6 @@
 #include <string>
 #include <string_view>
 
-#include "seshat/add_ons/sql/group.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/pubsub_relay.hpp"
 #include "seshat/cluster/topology.hpp"
@@ -27,6 +26,7 @@
 #include "seshat/config/keys.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/kv/replicated_store.hpp"
+#include "seshat/node/add_on.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/raft_recorder.hpp"
 
@@ -116,8 +116,7 @@ class LocalNode {
   // Without a handler, these reads are refused. `handler` must outlive the node's requests.
   virtual void set_remote_read_handler(RemoteReadHandler* handler) = 0;
 
-  // Returns the SQL group, or null if sql.enabled is off.
-  [[nodiscard]] virtual sql::RaftGroup* sql_group() = 0;
+  [[nodiscard]] virtual const NodeAddOns& add_ons() const = 0;
 
   // ---- publish/subscribe
   [[nodiscard]] virtual PubSubRelay& pubsub_relay() = 0;
@@ -151,10 +150,6 @@ class LocalNode {
   [[nodiscard]] virtual const std::optional<std::string>& fatal_error() const = 0;
   // Returns whether this node was removed from its cluster and can stop.
   [[nodiscard]] virtual bool was_removed() const = 0;
-
-  // Starts a BGSAVE. No other BGSAVE may be running.
-  virtual void start_background_save() = 0;
-  [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
 };
 
 }  // namespace seshat

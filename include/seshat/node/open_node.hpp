@@ -11,7 +11,6 @@
 #include <string>
 #include <utility>
 
-#include "seshat/add_ons/script/availability.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/config/keys.hpp"
@@ -25,12 +24,6 @@ namespace seshat {
 
 namespace node_detail {
 
-inline constexpr const char* kScriptAddressSpaceError =
-    "scripts need 1.5 GB of address space, and 0.25 GB more for each of many shards, but the "
-    "system refuses it: raise the limit of this "
-    "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
-    "vm.overcommit_memory to 0";
-
 inline constexpr const char* kFusedMultiplyAddError =
     "this program would compute other scores and distances than other nodes, because its compiler "
     "has fused multiplications and additions: compile it with -ffp-contract=off";
@@ -42,6 +35,14 @@ inline constexpr const char* kFusedMultiplyAddError =
   const volatile double above_one = 1 + 0x1p-30;
   const volatile double below_one = 1 - 0x1p-30;
   return above_one * below_one - 1 != 0;
+}
+
+inline Result<void> reserve_for_threads(std::size_t shard_thread_count) {
+  for (const AddOn& add_on : installed_add_ons()) {
+    if (add_on.reserve_for_threads == nullptr) continue;
+    if (auto reserved = add_on.reserve_for_threads(shard_thread_count); !reserved) return reserved;
+  }
+  return {};
 }
 
 // Returns the Raft settings that all groups share, derived from the node's configuration.
@@ -71,11 +72,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                                              std::string http_addr) {
   static const SystemClock clock;
   if (node_detail::uses_fused_multiply_add()) return Error{node_detail::kFusedMultiplyAddError};
-  // Six threads can run scripts: the apply thread, two pool threads, and the three that run
-  // iterations of the event loop (the loop, storage and network threads).
-  constexpr std::size_t kScriptThreadCount = 6;
-  if (!script::try_reserve_arenas(kScriptThreadCount))
-    return Error{node_detail::kScriptAddressSpaceError};
+  if (auto reserved = node_detail::reserve_for_threads(0); !reserved) return reserved.error();
   Result<std::unique_ptr<Storage>> storage = open_storage(config);
   if (!storage) return storage.error();
   NodeEnvironment environment{.storage = *std::move(storage),
@@ -83,10 +80,7 @@ Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSec
                               .clock = clock,
                               .raft_config = node_detail::make_raft_config(config),
                               .http_addr = std::move(http_addr)};
-  environment.reserve_script_memory = [](std::size_t apply_thread_count) -> Result<void> {
-    if (script::try_reserve_arenas(kScriptThreadCount + apply_thread_count)) return {};
-    return Error{node_detail::kScriptAddressSpaceError};
-  };
+  environment.reserve_for_threads = &node_detail::reserve_for_threads;
   if (config.listens_for_peers()) {
     environment.find_own_ip = &peer_detail::find_own_ip;
     environment.open_network = [&](const NetworkSettings& settings, PeerEvents& events) {

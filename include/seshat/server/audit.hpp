@@ -45,19 +45,18 @@ inline std::string redacted_arguments(std::string_view command_name, Args args) 
 // Logs the request if its command is an audited one. `args` is empty for a call from a script.
 inline void log_if_audited(const ServerControl& server, const Session& session,
                            std::uint32_t database, const Command& command, Args args) {
-  constexpr auto kAuditedCommands = std::to_array<std::string_view>(
-      {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
-       "config|set", "seshat.sql", "seshat.backup", "sync"});
-  // Subcommands of SESHAT.SQL and SESHAT.BACKUP that are not logged.
+  constexpr auto kAuditedCommands =
+      std::to_array<std::string_view>({"flushall", "flushdb", "swapdb", "function|flush",
+                                       "acl|setuser", "acl|deluser", "acl|load", "config|set"});
+  // The subcommands of the kind kRequest that are not logged.
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
                                                 "read",   "done",  "end", "history"};
   const std::string_view name = command.name;
-  if (server.client_event_logger == nullptr ||
-      (command.kind != CommandKind::kAdmin && std::ranges::count(kAuditedCommands, name) == 0))
-    return;
-  const bool is_sql_or_backup =
-      command.kind == CommandKind::kSql || command.kind == CommandKind::kBackup;
-  if (is_sql_or_backup && std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) != 0) return;
+  const bool is_audited =
+      command.kind == CommandKind::kRequest
+          ? args.size() < 2 || std::ranges::count(kUnauditedSubcommands, to_lower(args[1])) == 0
+          : command.kind == CommandKind::kAdmin || std::ranges::count(kAuditedCommands, name) != 0;
+  if (server.client_event_logger == nullptr || !is_audited) return;
   server.client_event_logger->info(
       "a client requests " + std::string(name),
       {{"user", session.user},

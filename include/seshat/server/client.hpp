@@ -202,7 +202,7 @@ struct Client final : ClientSocket {
     const bool is_reset =
         error == asio::error::connection_reset || error == asio::error::broken_pipe;
     if (!is_reset || is_closed || is_lingering || !has_completed_login() ||
-        connection.is_sending_rdb())
+        connection.is_streaming_reply())
       return false;
     has_received_eof = has_received_eof || has_read_failed;
     connection.on_input_eof();

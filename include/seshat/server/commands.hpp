@@ -2,7 +2,8 @@
 // seshat/server/commands.hpp - finds all commands by their names, and checks every request.
 //
 //   kv::commands()                      GET, SET, ...     ─┐
-//   kCommands of server/commands/*.hpp  PING, INFO, ...   ─┴─> command_index() ──> lookup_command()
+//   kCommands of server/commands/*.hpp  PING, INFO, ...   ─┼─> command_index() ──> lookup_command()
+//   AddOn::local_commands               BGSAVE, ...       ─┘
 //
 // Commands about the node, the cluster or the connection live in server/commands/. To add one,
 // write a function and list the function in its header's kCommands (docs/adding-a-command.md).
@@ -37,11 +38,23 @@ namespace server_detail {
 
 template <class = void>
 [[nodiscard]] const CommandIndex& command_index() {
-  static const CommandIndex kIndex(
-      {kv::commands(), acl_commands::kCommands, admin_commands::kCommands,
-       client_commands::kCommands, cluster_commands::kCommands, command_docs::kCommands,
-       connection_commands::kCommands, info_commands::kCommands, operator_commands::kCommands,
-       pubsub_commands::kCommands, replication::kCommands, sentinel_commands::kCommands});
+  static const CommandIndex kIndex([] {
+    std::vector<CommandTable> tables = {kv::commands(),
+                                        acl_commands::kCommands,
+                                        admin_commands::kCommands,
+                                        client_commands::kCommands,
+                                        cluster_commands::kCommands,
+                                        command_docs::kCommands,
+                                        connection_commands::kCommands,
+                                        info_commands::kCommands,
+                                        operator_commands::kCommands,
+                                        pubsub_commands::kCommands,
+                                        replication::kCommands,
+                                        sentinel_commands::kCommands};
+    for (const AddOn& add_on : installed_add_ons())
+      tables.insert(tables.end(), add_on.local_commands.begin(), add_on.local_commands.end());
+    return tables;
+  }());
   return kIndex;
 }
 

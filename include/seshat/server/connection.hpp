@@ -60,8 +60,8 @@ class Connection {
   // flight, too much output is buffered, or the time slice ends. Returns the number of bytes
   // consumed. The caller must drop those bytes and pass the remaining input to the next call.
   [[nodiscard]] std::size_t process_input(std::string_view input) {
-    if (executor_.is_sending_rdb()) {
-      if (can_process_input()) executor_.send_next_rdb_chunk();
+    if (is_streaming_reply()) {
+      if (can_process_input()) in_flight_requests_.reply_stream.source->send_next_chunk();
       return 0;
     }
     std::size_t consumed_bytes = 0;
@@ -90,7 +90,7 @@ class Connection {
   }
   // Returns whether process_input() has consumed every complete request. If not, call
   // process_input() again as soon as can_process_input() is true.
-  [[nodiscard]] bool needs_input() const { return needs_input_ && !executor_.is_sending_rdb(); }
+  [[nodiscard]] bool needs_input() const { return needs_input_ && !is_streaming_reply(); }
   // Returns whether a blocking command such as BLPOP, or a retry, is pending. The server must keep
   // reading from a blocked client in order to notice a disconnect.
   [[nodiscard]] bool is_blocked() const {
@@ -103,7 +103,9 @@ class Connection {
   // Ends that wait at the next tick. Call it if the node takes no more input from the client.
   void stop_waiting_for_client() { in_flight_requests_.stop_waiting_for_client(); }
 
-  [[nodiscard]] bool is_sending_rdb() const { return executor_.is_sending_rdb(); }
+  [[nodiscard]] bool is_streaming_reply() const {
+    return in_flight_requests_.reply_stream.source != nullptr;
+  }
   // Returns whether a write is in flight that may turn out to be slow. It then matters whether the
   // client is still there.
   [[nodiscard]] bool has_possibly_slow_write() const {
@@ -257,14 +259,16 @@ class Connection {
 
   // Returns whether the connection must wait before it starts its next request.
   [[nodiscard]] bool must_delay_next_request() const {
-    return executor_.is_sending_rdb() ? !reply_queue_.empty() : admission_control_.must_wait();
+    return is_streaming_reply() ? !reply_queue_.empty() : admission_control_.must_wait();
   }
   // Returns whether the user is still allowed to run the connection's ongoing commands: MONITOR,
   // CLIENT TRACKING, SYNC and subscriptions.
   [[nodiscard]] bool acl_allows_ongoing_commands() const {
     if (session_.is_monitor && !is_allowed_by_acl({"monitor"})) return false;
     if (session_.tracking.is_on() && !is_allowed_by_acl({"client", "tracking", "on"})) return false;
-    if (executor_.is_sending_rdb() && !is_allowed_by_acl({"sync"})) return false;
+    if (is_streaming_reply() &&
+        !is_allowed_by_acl({in_flight_requests_.reply_stream.command->name}))
+      return false;
     if (!session_.subscriber.has_subscriptions()) return true;
     for (const auto& [kind, subscribe_command] :
          {std::pair(SubscriptionKind::kChannel, "subscribe"),

@@ -23,6 +23,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_on.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/process.hpp"
 #include "seshat/base/text.hpp"
@@ -149,6 +150,7 @@ class ServerControl {
   }
   TrackedKeys tracked_keys;  // keys that clients cache (CLIENT TRACKING)
   ScriptHistory script_history;
+  std::vector<AddOnPart*> add_on_parts;  // of the node and of the server; see find_part()
   // Announces a new leader to Redis Sentinel clients.
   SwitchMasterAnnouncer switch_master_announcer;
   const Logger* client_event_logger = nullptr;  // logs exceeded limits and audited commands
@@ -275,15 +277,6 @@ class ServerControl {
   void reset_statistics() {
     stats.reset();
     access.acl_log.reset_denial_counts();
-  }
-  // Starts a BGSAVE. The caller must check with save_status() that no save is running.
-  virtual void start_bgsave() = 0;
-  [[nodiscard]] virtual const BgsaveStatus& save_status() const = 0;
-  // Executes SESHAT.SQL. Calls `on_reply` with the RESP3 reply on the event loop, possibly before
-  // this call returns.
-  virtual void run_sql_admin_command(Args /*args*/,
-                                     const std::function<void(std::string)>& on_reply) {
-    on_reply("-ERR this node has no SQL: start it with sql.enabled = true\r\n");
   }
   // Begins a graceful shutdown; see is_shutting_down.
   virtual void shut_down() = 0;

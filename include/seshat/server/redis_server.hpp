@@ -27,7 +27,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <deque>
-#include <filesystem>
 #include <functional>
 #include <memory>
 #include <optional>
@@ -37,12 +36,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/add_ons/http/endpoint.hpp"
-#include "seshat/add_ons/http/http_port.hpp"
-#include "seshat/add_ons/http/live_events.hpp"
-#include "seshat/add_ons/http/trace_exporter.hpp"
-#include "seshat/add_ons/sql/server.hpp"
-#include "seshat/add_ons/sql/sql_redis_bridge.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/process.hpp"
@@ -61,6 +54,7 @@
 #include "seshat/node/metrics.hpp"
 #include "seshat/node/open.hpp"
 #include "seshat/server.hpp"
+#include "seshat/server/add_on.hpp"
 #include "seshat/server/client_sockets.hpp"
 #include "seshat/server/clients.hpp"
 #include "seshat/server/commands.hpp"
@@ -107,14 +101,11 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   RedisServer(const Config& config, const Credentials& credentials, const Logger& logger,
               SettingsLoader settings_reloader);
   [[nodiscard]] Result<void> bind_client_ports();
-  [[nodiscard]] Result<void> open_http();
-  // Sets up tracing, client handling and ACL users, then opens the Redis and SQL ports.
+  [[nodiscard]] Result<void> open_add_ons();
+  // Destroys the node, which waits until all data is on disk.
+  void close_node();
+  // Sets up tracing, client handling and ACL users, then opens the ports and starts the add-ons.
   [[nodiscard]] Result<void> start_services();
-  // Opens the SQL service, if SQL is enabled.
-  [[nodiscard]] Result<void> open_sql();
-  // Tells the SQL service whether access to Redis keys is restricted. During shutdown, also checks
-  // whether another node has taken over as the SQL primary.
-  void tick_sql();
 
   // Starts an asynchronous loop that accepts connections on `listener`.
   void start_accept_loop(ClientListener& listener);
@@ -182,8 +173,7 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void flush() override;
   void on_iteration_end(std::uint64_t duration_us) override {
     stats.longest_loop_iteration_us = std::max(stats.longest_loop_iteration_us, duration_us);
-    if (metrics_and_event_publisher_)
-      metrics_and_event_publisher_->on_iteration_end(access.users, now_ms());
+    for (const auto& add_on : add_ons_) add_on->on_iteration_end();
     if (stats.latency_monitor.should_record(duration_us)) {
       stats.latency_monitor.add("event-loop", unix_time_us() / 1'000'000, duration_us);
     }
@@ -216,8 +206,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   [[nodiscard]] std::optional<std::size_t> caught_up_replica_count(GroupId group) const override {
     return node_->status_view().caught_up_replica_count(group);
   }
-  void start_bgsave() override { node_->start_background_save(); }
-  [[nodiscard]] const BgsaveStatus& save_status() const override { return node_->save_status(); }
   void append_info(std::string_view section, std::string& out) const override;
   [[nodiscard]] std::uint64_t now_ms() const override { return loop_.now_ms(); }
   [[nodiscard]] std::uint64_t now_us() const override {
@@ -242,12 +230,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
     const Result<void> load_result = load_acl_file_users();
     if (load_result) return std::nullopt;
     return "ERR " + load_result.error().text + "; nothing was changed";
-  }
-  void run_sql_admin_command(Args args, const std::function<void(std::string)>& on_reply) override {
-    if (!sql_server_) return ServerControl::run_sql_admin_command(args, on_reply);
-    sql_server_->run_admin_command({args.begin(), args.end()}, [this, on_reply](std::string reply) {
-      node_->store().post([on_reply, reply = std::move(reply)] { on_reply(reply); });
-    });
   }
   void shut_down() override { begin_shutdown(); }
   void for_each_session(const std::function<void(const Session&)>& visit) const override {
@@ -288,8 +270,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
     return &node_->pubsub_relay().subscriber_counts();
   }
 
-  [[nodiscard]] std::shared_ptr<const ServerMetrics> collect_metrics() const;
-
   // ---- Settings
   void apply_live_settings();
   // Lets the cluster's notify-keyspace-events override this node's. Returns whether they differed.
@@ -311,11 +291,9 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   void reload_config();
   // Switches to new certificates and secrets. Returns the number of changes.
   std::size_t apply_credentials(Credentials reloaded_credentials) {
-    if (http_endpoint_ && reloaded_credentials.https_credentials != credentials_.https_credentials)
-      http_endpoint_->set_https_credentials(reloaded_credentials.https_credentials);
     const std::size_t change_count =
         merge_reloaded_credentials(logger_, credentials_, std::move(reloaded_credentials));
-    if (sql_server_) sql_server_->set_tls_context(credentials_.sql_tls_context);
+    for (const auto& add_on : add_ons_) add_on->on_settings_changed();
     node_->set_peer_security(credentials_.peer_security);
     return change_count;
   }
@@ -334,21 +312,14 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   // Wakes the event loop when writes that were delayed for batching must be sent.
   LoopTimer proposal_batch_timer_{loop_};
   bool is_batch_timer_armed_ = false;
-  std::deque<ClientListener> listeners_;         // in the order of Config::client_ports()
-  std::optional<TraceExporter> trace_exporter_;  // nullopt if traces are not exported
+  std::deque<ClientListener> listeners_;  // in the order of Config::client_ports()
+  ServerParts parts_{startup_config_, live_config_, credentials_, logger_, loop_, *this, *this};
+  std::vector<std::unique_ptr<ServerAddOn>> add_ons_;  // they outlive the node and the clients
   std::unique_ptr<LocalNode> node_;
   std::optional<Clients> clients_;       // all client connections; created by start_services()
   std::optional<MessageBroker> broker_;  // created by start_services()
-  // Gives the SQL server access to Redis keys.
-  std::optional<SqlRedisBridge> sql_redis_bridge_;
-  std::unique_ptr<SqlServer> sql_server_;        // null unless sql.enabled is set
-  std::unique_ptr<HttpEndpoint> http_endpoint_;  // null if the node serves no HTTP
-  std::string http_addr_;  // address at which browsers reach http_endpoint_, or empty
-  // Supplies http_endpoint_ with metrics and live events. Nullopt if the node does not serve HTTP.
-  std::optional<MetricsAndEventPublisher> metrics_and_event_publisher_;
 
   std::optional<CpuContentionDetector> cpu_contention_detector_;  // watches the loop's thread
-  std::uint64_t started_at_ms_ = 0;
   const std::string run_id_ = random_id();  // run_id in INFO; lets clients detect a restart
   bool is_accepting_clients_ = false;
   bool has_reported_ready_ = false;
@@ -357,8 +328,6 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   std::uint64_t not_ready_logged_at_ms_ = 0;
   std::optional<std::uint64_t> in_process_deadline_ms_;  // set by stop()
   std::uint64_t shutdown_deadline_ms_ = 0;
-  // Whether the shutdown waits for another node to take over as the PostgreSQL primary.
-  bool is_sql_handover_pending_ = false;
   // Limits disconnect_blocked_and_subscribed_clients() to one call per second during a network
   // partition.
   RateLimiter disconnect_rate_limiter_{1};
@@ -379,13 +348,13 @@ inline Result<std::unique_ptr<RedisServer>> RedisServer::start(const Config& con
       new RedisServer(config, credentials, logger, std::move(settings_reloader)));
   if (Result<void> bind_result = server->bind_client_ports(); !bind_result)
     return bind_result.error();
-  if (Result<void> open_result = server->open_http(); !open_result) return open_result.error();
+  if (Result<void> open_result = server->open_add_ons(); !open_result) return open_result.error();
   EventLoop& loop = server->loop_;
   Result<std::unique_ptr<LocalNode>> node =
       open_node(config, credentials.peer_security, logger,
                 {.wake = [&loop] { loop.wake(); },
                  .run_loop_iteration = [&loop] { loop.run_or_delegate_iteration(); }},
-                server->http_addr_);
+                server->parts_.http_addr);
   if (!node) return node.error();
   server->node_ = std::move(*node);
   if (Result<void> start_result = server->start_services(); !start_result)
@@ -415,10 +384,12 @@ inline RedisServer::RedisServer(const Config& config, const Credentials& credent
 #endif
 }
 
-// Destroys members in dependency order: sql_server_ refers to node_, and node_ refers to requests
-// in clients_.
-inline RedisServer::~RedisServer() {
-  sql_server_.reset();
+// The node refers to requests in clients_, so it goes first.
+inline RedisServer::~RedisServer() { close_node(); }
+
+inline void RedisServer::close_node() {
+  if (!node_) return;
+  for (const auto& add_on : add_ons_) add_on->close();
   node_.reset();
 }
 
@@ -436,68 +407,36 @@ inline Result<void> RedisServer::bind_client_ports() {
   return {};
 }
 
-// Opens the HTTP port. This happens early in startup, so that liveness probes succeed while the
-// node loads its data.
-inline Result<void> RedisServer::open_http() {
-  HttpEndpoint::Options options;
-  options.https_credentials = credentials_.https_credentials;
-  options.request_metrics = [this] {
-    loop_.post([this] { http_endpoint_->publish_metrics(collect_metrics()); });
-  };
-  options.set_events_enabled = [this](bool enabled) {
-    loop_.post([this, enabled] { metrics_and_event_publisher_->set_enabled(enabled, now_ms()); });
-  };
-  Result<BoundHttpEndpoint> bound_endpoint =
-      open_http_port(startup_config_, loop_.io_context(), std::move(options), logger_);
-  if (!bound_endpoint) return bound_endpoint.error();
-  http_endpoint_ = std::move(bound_endpoint->endpoint);
-  http_addr_ = bound_endpoint->advertised_addr;
+inline Result<void> RedisServer::open_add_ons() {
+  for (const AddOn& add_on : installed_add_ons()) {
+    auto part = add_on.open_on_server != nullptr ? add_on.open_on_server(parts_) : nullptr;
+    if (!part) continue;
+    add_on_parts.push_back(part.get());
+    if (auto opened = add_ons_.emplace_back(std::move(part))->open(); !opened) return opened;
+  }
   return {};
 }
 
 inline Result<void> RedisServer::start_services() {
-  started_at_ms_ = read_clock_ms();
+  parts_.started_at_ms = read_clock_ms();
   tracer.set_recorder(node_->raft_recorder());
-  if (const auto collector_address = split_host_port(startup_config_.trace.otlp_addr)) {
-    trace_exporter_.emplace(*collector_address, logger_);
-    tracer.on_trace_complete = [this](const RequestTrace& trace) { trace_exporter_->add(trace); };
-  }
   clients_.emplace(Clients::Dependencies{loop_, node_->store(), *this, credentials_, logger_},
                    startup_config_);
+  parts_.node = node_.get();
+  parts_.clients = &*clients_;
+  for (const auto& add_on : node_->add_ons()) add_on_parts.push_back(add_on.get());
   apply_live_settings();
   broker_.emplace(*node_, *clients_, key_event_setting_);
   node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
-  if (http_endpoint_) {
-    metrics_and_event_publisher_.emplace(MetricsAndEventPublisher::Dependencies{
-        *http_endpoint_, *node_, stats, *clients_, NodeId{startup_config_.node.id},
-        startup_config_.admin.page_addr,
-        [this] { return sql_server_ ? std::optional(sql_server_->metrics()) : std::nullopt; }});
-  }
   if (Result<void> load_result = load_acl_file_users(); !load_result) return load_result;
   for (ClientListener& listener : listeners_) {
     if (Result<void> listen_result = listener.start_listening(); !listen_result)
       return listen_result;
   }
-  return open_sql();
-}
-
-inline Result<void> RedisServer::open_sql() {
-  sql::RaftGroup* group = node_->sql_group();
-  if (group == nullptr) {
-    std::error_code ignored_error;
-    if (std::filesystem::exists(startup_config_.node.data_dir + "/sql", ignored_error)) {
-      logger_.warn(
-          "the data directory has an SQL database, but sql.enabled is not set; if no node has that "
-          "setting, backups leave the database out");
-    }
-    return {};
+  for (const auto& add_on : add_ons_) {
+    if (Result<void> started = add_on->start(); !started) return started;
   }
-  sql_redis_bridge_.emplace(*this, node_->store(), clients_->limits(), startup_config_);
-  auto open_result = open_sql_server(
-      {startup_config_, *group, *sql_redis_bridge_, credentials_.sql_tls_context}, logger_);
-  if (!open_result) return open_result.error();
-  sql_server_ = *std::move(open_result);
   return {};
 }
 
@@ -528,8 +467,7 @@ inline Result<void> RedisServer::run() {
     flush();
     return Error{*node_->fatal_error()};
   }
-  sql_server_.reset();
-  node_.reset();  // the destructor waits until all data is on disk
+  close_node();
   logger_.info("stopped");
   return {};
 }
@@ -569,7 +507,8 @@ inline void RedisServer::tick() {
   node_->tick();
   refresh_cluster_state();
   broker_->announce_leaders_to_sentinel_clients();
-  if (sql_server_) tick_sql();
+  for (const auto& add_on : add_ons_) add_on->tick();
+  if (parts_.is_stop_requested) begin_shutdown();
   stats.sample_rates_and_memory(now_ms());
   logger_.report_suppressed_lines();
   clients_->close_expired_lingering_clients();
@@ -577,24 +516,7 @@ inline void RedisServer::tick() {
     disconnect_blocked_and_subscribed_clients();
   shut_down_after_in_process_requests();
   if (is_shutting_down) tick_shutdown();
-  if (metrics_and_event_publisher_) metrics_and_event_publisher_->tick(now_ms());
   ensure_accepting_clients();
-}
-
-inline void RedisServer::tick_sql() {
-  using AclStatus = sql::RedisBridge::AclStatus;
-  const bool requires_client_certificate =
-      startup_config_.client.tls_only &&
-      static_cast<tls::PeerVerification>(startup_config_.client.tls_auth_clients) ==
-          tls::PeerVerification::kRequired;
-  const bool is_redis_access_restricted = access.requires_authentication() ||
-                                          requires_client_certificate ||
-                                          access.users.default_account().permissions != nullptr;
-  const AclStatus status_if_not_restricted =
-      node_->store().has_loaded_acl_users() ? AclStatus::kOpen : AclStatus::kUnknown;
-  sql_redis_bridge_->refresh_cluster_state(is_redis_access_restricted ? AclStatus::kRestricted
-                                                                      : status_if_not_restricted);
-  if (is_sql_handover_pending_) begin_shutdown();
 }
 
 // ---- Accepting clients --------------------------------------------------------------------------
@@ -602,7 +524,7 @@ inline void RedisServer::tick_sql() {
 // Starts or resumes accepting clients. A single-node cluster first waits briefly to elect itself.
 inline void RedisServer::ensure_accepting_clients() {
   const bool has_election_timeout_passed =
-      now_ms() - started_at_ms_ > startup_config_.raft.election_timeout_max_ms;
+      now_ms() - parts_.started_at_ms > startup_config_.raft.election_timeout_max_ms;
   if (!is_accepting_clients_ && !has_election_timeout_passed &&
       node_->status_view().is_awaiting_self_election())
     return;
@@ -633,15 +555,15 @@ inline void RedisServer::report_readiness() {
                   {"data", startup_config_.node.data_dir}});
   } else {
     if (wait_reason == logged_not_ready_reason_) return;
-    if (now_ms() < std::max(started_at_ms_, not_ready_logged_at_ms_) + kNotReadyLogIntervalMs)
+    if (now_ms() < std::max(parts_.started_at_ms, not_ready_logged_at_ms_) + kNotReadyLogIntervalMs)
       return;
     logged_not_ready_reason_ = wait_reason;
     not_ready_logged_at_ms_ = now_ms();
     logger_.info("not ready yet: waiting for " + wait_reason);
   }
-  if (!http_endpoint_ || !is_first_report) return;
+  if (parts_.http_addr.empty() || !is_first_report) return;
   const std::string scheme = startup_config_.admin.tls ? "https" : "http";
-  logger_.info("watch it: " + scheme + "://" + http_addr_ + "/");
+  logger_.info("watch it: " + scheme + "://" + parts_.http_addr + "/");
 }
 
 inline void RedisServer::start_accept_loop(ClientListener& listener) {
@@ -682,12 +604,13 @@ inline void RedisServer::shut_down_after_in_process_requests() {
 
 inline void RedisServer::begin_shutdown() {
   if (is_shutting_down) return;
-  is_sql_handover_pending_ = sql_server_ && !sql_server_->poll_shutdown_preparation();
-  if (is_sql_handover_pending_) return;
+  parts_.is_stop_requested = true;
+  const auto must_wait = [](const auto& add_on) { return !add_on->poll_shutdown_preparation(); };
+  if (std::ranges::count_if(add_ons_, must_wait) != 0) return;
   logger_.info("stopping");
   if (settings_reloader_) systemd::notify_stopping();
   is_shutting_down = true;
-  if (metrics_and_event_publisher_) metrics_and_event_publisher_->write_stop_event();
+  for (const auto& add_on : add_ons_) add_on->on_stop();
   shutdown_deadline_ms_ = read_clock_ms() + timeouts::kShutdownMs;
   asio::error_code ignored_error;
   for (ClientListener& listener : listeners_) {
@@ -711,23 +634,9 @@ inline void RedisServer::tick_shutdown() {
   if (is_deadline_near || node_->is_ready_to_stop()) clients_->drain_connections();
 }
 
-// ---- Clocks, statistics -------------------------------------------------------------------------
-
-inline std::shared_ptr<const ServerMetrics> RedisServer::collect_metrics() const {
-  auto metrics = std::make_shared<ServerMetrics>(collect_server_metrics(*node_, *this, *clients_));
-  if (sql_server_) metrics->sql = sql_server_->metrics();
-  metrics->is_stopping = is_shutting_down || is_sql_handover_pending_;
-  metrics->memory_limit_bytes = startup_config_.storage.memory_mb << 20;
-  if (const auto& tls_context = credentials_.client_tls_context)
-    metrics->client_certificate_expires_at_secs = tls_context->certificate_expires_at_secs();
-  metrics->peer_certificate_expires_at_secs = credentials_.peer_cert_expires_at_secs;
-  metrics->started_at_secs = (unix_time_us() / 1000 - (now_ms() - started_at_ms_)) / 1000;
-  return metrics;
-}
-
 // ---- Settings -----------------------------------------------------------------------------------
 
-// Applies live_config_ to the clients, the node and the HTTP endpoint.
+// Applies live_config_ to the clients, the node and the add-ons.
 inline void RedisServer::apply_live_settings() {
   access.default_user_password = live_config_.client.requirepass;
   access.protected_mode = live_config_.client.protected_mode;
@@ -743,7 +652,7 @@ inline void RedisServer::apply_live_settings() {
   node_->set_write_limits(live_config_.limits);
   node_->set_move_rate_limit(live_config_.cluster.move_mb_per_sec,
                              [this] { return stats.all_command_latencies(); });
-  if (http_endpoint_) http_endpoint_->set_password(live_config_.client.requirepass);
+  for (const auto& add_on : add_ons_) add_on->on_settings_changed();
 }
 
 // Sets the connection limit to `requested_limit`, or lower if there are too few file descriptors.
@@ -829,7 +738,7 @@ inline std::optional<std::string> RedisServer::change_settings(
 inline void RedisServer::append_info(std::string_view section, std::string& out) const {
   if (section == "server") {
     return info_commands::append_process_info(run_id_, clients_->has_io_threads(),
-                                              (now_ms() - started_at_ms_) / 1000, out);
+                                              (now_ms() - parts_.started_at_ms) / 1000, out);
   }
   if (section == "clients") clients_->append_info_section(out);
   if (section == "memory") {

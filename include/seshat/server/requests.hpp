@@ -3,7 +3,7 @@
 //
 //   executor.hpp ──> add() ──> a Request in the ReplyQueue ──> finish() ──> its reply is sent
 //                    │
-//                    Request: answered by the server, the cluster, or a backup
+//                    Request: answered by the server, the cluster, or an add-on
 //                    ├── MultiShardRequest       server/requests/multi_shard.hpp
 //                    ├── ReadRequest             server/requests/read.hpp
 //                    └── ReplicatedRequest       server/requests/write.hpp
@@ -80,6 +80,15 @@ class ConnectionHost {
   virtual void on_acl_users_changed() {}
   // Returns the registry of blocked clients, or null if commands never block on this host.
   [[nodiscard]] virtual BlockedClients* blocked_clients() { return nullptr; }
+};
+
+// The state of an add-on for one connection; see InFlightRequests::add_on_state().
+class ConnectionAddOn {
+ public:
+  virtual ~ConnectionAddOn() = default;
+  // Adds a request that has the next bytes of InFlightRequests::reply_stream.
+  virtual void send_next_chunk() {}
+  virtual void on_disconnect() {}
 };
 
 // Records a completed command in the statistics, slow log and latency monitor. `format_arguments()`
@@ -416,6 +425,20 @@ class InFlightRequests {
   // Checks that all nodes support Lua, if the operation needs it. On failure, replies with an error
   // and returns false.
   [[nodiscard]] bool check_lua_or_reply_error(OperationType type);
+
+  // Returns this connection's `State`, a ConnectionAddOn. The first call makes it from `*this`.
+  template <class State>
+  [[nodiscard]] State& add_on_state() {
+    if (State* state = find_part<State>(add_on_states)) return *state;
+    return static_cast<State&>(*add_on_states.emplace_back(std::make_unique<State>(*this)));
+  }
+  std::vector<std::unique_ptr<ConnectionAddOn>> add_on_states;
+  // A reply that is too large for memory. While `source` is set, the connection reads no requests,
+  // and asks for a chunk whenever all replies are complete and its output has room.
+  struct ReplyStream {
+    ConnectionAddOn* source = nullptr;
+    const Command* command = nullptr;  // the user must keep the right to it
+  } reply_stream;
 
   // ---- Read-your-writes: the writes that this connection's later reads must see
   // Returns the ticket of this connection's last write to `group`, or an empty WriteTicket if there

@@ -2,12 +2,14 @@
 #include <cstdint>
 #include <iostream>
 
+#include "seshat/add_ons.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/kv.hpp"  // the state machine for keys needs its functions to link
 #include "sim/sql/simulation.hpp"
 
 int main(int argc, char** argv) {
   namespace sim = seshat::sql_sim;
+  seshat::install_add_ons({seshat::add_ons::types(), seshat::add_ons::script()});
   const auto first = seshat::parse_number<std::uint64_t>(argc == 3 ? argv[1] : "");
   const auto count = seshat::parse_number<std::uint64_t>(argc == 3 ? argv[2] : "");
   if (!first || !count) {

@@ -392,14 +392,14 @@ TEST_CASE("a program finds out early that the system has no room for scripts", "
   rlimit low = before;
   low.rlim_cur = 1;
   REQUIRE(setrlimit(RLIMIT_AS, &low) == 0);
-  const bool has_room = script::try_reserve_arenas(kMany);
+  const bool has_room = script::Arena::try_reserve_address_space(kMany);
   rlimit set{};
   const bool is_set = getrlimit(RLIMIT_AS, &set) == 0 && set.rlim_cur == low.rlim_cur;
   REQUIRE(setrlimit(RLIMIT_AS, &before) == 0);
   if (tests::skips(is_set ? std::nullopt : std::optional("an emulator ignores the limit"))) return;
   CHECK_FALSE(has_room);
 
-  REQUIRE(script::try_reserve_arenas(1));
+  REQUIRE(script::Arena::try_reserve_address_space(1));
   REQUIRE(setrlimit(RLIMIT_AS, &low) == 0);
   const script::Arena arena;
   REQUIRE(setrlimit(RLIMIT_AS, &before) == 0);

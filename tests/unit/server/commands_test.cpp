@@ -105,9 +105,9 @@ TEST_CASE("commands and subcommands are sorted by name, and named once", "[comma
 TEST_CASE("the kind of a command says which function it has", "[commands]") {
   for (const Command* command : with_subcommands()) {
     INFO(command->name);
-    // The SQL server does all of SESHAT.SQL.
     const bool is_local =
-        command->kind >= CommandKind::kLocal && command->kind != CommandKind::kSql;
+        command->kind >= CommandKind::kLocal && command->kind != CommandKind::kRequest;
+    CHECK((command->request != nullptr) == (command->kind == CommandKind::kRequest));
     CHECK((command->local != nullptr) == is_local);
     CHECK((command->admin != nullptr) == (command->kind == CommandKind::kAdmin));
     CHECK((command->kind == CommandKind::kContainer) ==

@@ -1,6 +1,7 @@
 // One client's connection over a ReplicatedStore in memory: replies in order, reads after own
 // writes, bounds, and requests cut anywhere. The test plays the server, Raft and the disk.
 #include "seshat/server/connection.hpp"
+#include "seshat/add_ons/script/availability.hpp"
 
 #include <cstdint>
 #include <memory>
@@ -1340,15 +1341,15 @@ TEST_CASE("administration continues after its client has disconnected", "[connec
 TEST_CASE("a backup ends with its connection, also if it had not begun yet", "[connection]") {
   Administrator client;
   client.send("SESHAT.BACKUP BEGIN\r\n");
-  client.db.begin_next_backup(5);
+  client.host.fixed_server.backups.begin_next(5);
   CHECK_THAT(client.got(), StartsWith("*12\r\n$7\r\ncluster\r\n"));
   client.send("SESHAT.BACKUP BEGIN\r\n");
-  CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
+  CHECK(client.host.fixed_server.backups.ended == std::vector<std::uint64_t>{5});
   client.connection.on_disconnected();
   CHECK_FALSE(client.connection.are_all_requests_answered());
-  client.db.begin_next_backup(6);
+  client.host.fixed_server.backups.begin_next(6);
   CHECK(client.connection.are_all_requests_answered());
-  CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5, 6});
+  CHECK(client.host.fixed_server.backups.ended == std::vector<std::uint64_t>{5, 6});
 }
 
 TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "[connection]") {
@@ -1357,9 +1358,9 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   CHECK(client.got() == "+OK\r\n+OK\r\n");
   for (const std::string_view key : {"a", "b"}) {
     backup::append_record({0, backup::RecordType::kString, key, "value"},
-                          client.db.backup_pieces.emplace_back());
+                          client.host.fixed_server.backups.pieces.emplace_back());
   }
-  client.db.begin_next_backup(5);
+  client.host.fixed_server.backups.begin_next(5);
   const std::string got = client.got();
   REQUIRE(got.size() > 100);
   CHECK(got.starts_with("$EOF:"));
@@ -1367,7 +1368,7 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   CHECK(got.substr(45, 11) == "\r\nREDIS0010");
   CHECK_THAT(got, ContainsSubstring(std::string("\0\1a\5value\0\1b\5value\xff", 19)));
   CHECK(got.ends_with(mark));
-  CHECK(client.db.ended_backups == std::vector<std::uint64_t>{5});
+  CHECK(client.host.fixed_server.backups.ended == std::vector<std::uint64_t>{5});
   CHECK(client.connection.is_closing());
 }
 
@@ -1377,7 +1378,7 @@ TEST_CASE("a Redis server can't become a replica", "[connection]") {
   const std::string got = client.got();
   CHECK_THAT(got, StartsWith("-ERR a node of Seshat can't have replicas"));
   CHECK_THAT(got, ContainsSubstring("\r\n+OK\r\n-ERR a node of Seshat can't have replicas"));
-  CHECK(client.db.backups_to_begin.empty());
+  CHECK(client.host.fixed_server.backups.to_begin.empty());
 }
 
 TEST_CASE("without a password, changes are for clients of this machine", "[connection]") {

@@ -128,6 +128,14 @@ inline void apply_single_database_batch(WriteCall& call) {
   apply_import_batch(call, database);
 }
 
+// A batch names its commands in its arguments, where the core does not look for them.
+inline std::string_view find_batch_refusal(const ReplicatedStore& store, Args args) {
+  if (!store.disabled_add_ons().empty()) return "ERR an import needs the same add-ons on all nodes";
+  const bool begins_import = args[3].empty() && !args[4].empty();
+  if (!begins_import || !has_pending_key_moves(store.routing_table().shard_map())) return {};
+  return "ERR an import can't begin while keys move to other shards; see seshat shards";
+}
+
 // ---- The table ----------------------------------------------------------------------------------
 
 // Command flags of the SESHAT.IMPORT subcommands. kWrite is left out on purpose: APPLY can change
@@ -141,13 +149,13 @@ inline constexpr auto kImportSubcommands = with_default_docs_group("server", std
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .syntax = "slot expected-mark next-mark [(command: db count word ...) ...]",
-     .access_scope = AccessScope::kSlot},
+     .find_refusal = &find_batch_refusal, .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .arity = -6,
      .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .syntax = "slot expected-mark next-mark database [(command: db count word ...) ...]",
-     .access_scope = AccessScope::kSlot},
+     .find_refusal = &find_batch_refusal, .access_scope = AccessScope::kSlot},
     {.name = "seshat.import|mark", .read = &reply_import_progress, .arity = 3,
      .flags = kImportCommandFlags, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Returns how far `seshat import --follow` has come in a shard",

@@ -179,11 +179,6 @@ inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 enum class ParseStatus : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
 
 // Appends `bytes`, prefixed with their size as a varint.
-inline void append_length_prefixed(std::string_view bytes, std::string& out) {
-  append_varint(out, bytes.size());
-  out += bytes;
-}
-
 // The value of a record of type kSparseString. It is stored as the size, and then for each piece
 // its offset and its size-prefixed bytes. Numbers are varints. All bytes outside the pieces are
 // zero.

@@ -43,6 +43,7 @@
 #include "seshat/add_ons/backup/dumps.hpp"
 #include "seshat/add_ons/backup/rdb_file.hpp"
 #include "seshat/add_ons/backup/record.hpp"
+#include "seshat/add_ons/backup/source.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
@@ -228,7 +229,7 @@ class BackupRecordReader {
           append_varint(value, read_big_endian(row_key.substr(prefix.size())) *
                                        collections::String::kPageBytes +
                                    zero_count);
-          backup::append_length_prefixed(page.substr(zero_count), value);
+          append_length_prefixed(page.substr(zero_count), value);
           return value.size() < max_bytes;
         });
     if (lookup != Lookup::kFound || value.size() >= max_bytes) return false;
@@ -313,7 +314,7 @@ struct BackupStep {
 };
 
 // Manages the backups that clients are reading from this node.
-class BackupService final : public BackupSource {
+class BackupService {
  public:
   static constexpr std::size_t kMaxConcurrentBackups = 2;
   // The maximum number of backups on other nodes that may read this node's shards at the same time.
@@ -346,7 +347,7 @@ class BackupService final : public BackupSource {
   BackupService(const BackupService&) = delete;
   BackupService& operator=(const BackupService&) = delete;
 
-  void begin_backup(const StartCallback& done) override {
+  void begin_backup(const StartCallback& done) {
     if (is_stopping_) return done(Error{"ERR this node is stopping; back up another node"});
     if (!environment_.routing.has_shard_map())
       return done(Error{environment_.format_refusal_error(kFirstDataGroup, Refusal::kNotLeader)});
@@ -378,7 +379,7 @@ class BackupService final : public BackupSource {
       environment_.notify_when_caught_up(group.id, group);
     on_group_or_peer_ready(job);
   }
-  void read_next_records(std::uint64_t id, const ReadCallback& done) override {
+  void read_next_records(std::uint64_t id, const ReadCallback& done) {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end() || found->second.has_operation_in_flight ||
         found->second.has_ended) {
@@ -397,7 +398,7 @@ class BackupService final : public BackupSource {
       });
     });
   }
-  void include_acl_users(std::uint64_t id) override {
+  void include_acl_users(std::uint64_t id) {
     const auto found = active_backups_.find(id);
     if (found != active_backups_.end() && !found->second.has_operation_in_flight)
       found->second.local_groups.front().record_reader->include_acl_users();
@@ -405,7 +406,7 @@ class BackupService final : public BackupSource {
   // Refuses new backups from now on, because the node is shutting down.
   void refuse_new_backups() { is_stopping_ = true; }
   // Ends the backup with this id, if it is still active.
-  void end_backup(std::uint64_t id) override {
+  void end_backup(std::uint64_t id) {
     const auto found = active_backups_.find(id);
     if (found == active_backups_.end()) return;
     found->second.has_ended = true;

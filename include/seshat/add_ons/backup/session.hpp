@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/add_ons/backup/session.hpp - the backup that one connection reads.
+// seshat/add_ons/backup/session.hpp - the commands that read a backup: SESHAT.BACKUP, SYNC and BGSAVE.
 //
-// A client can read a backup in two ways:
-//
-//   SESHAT.BACKUP BEGIN, READ, ..., READ, END   gets records; see server/commands/admin.hpp
-//   SYNC                                        gets "$EOF:<mark>\r\n", an RDB file, and <mark>
+//   SESHAT.BACKUP BEGIN   replies with a map that describes the backup
+//                 USERS   includes the ACL users
+//                 READ    replies with the next records as one string (docs/backup.md), or with ""
+//                 DONE    tells the cluster that the client has stored a complete backup
+//                 END     ends the backup early
+//                 HISTORY replies with a HistorySummary (cluster/history.hpp)
+//   SYNC                  sends "$EOF:<mark>\r\n", an RDB file, and <mark>; then it disconnects
 //
 // A connection reads one backup at a time. A new BEGIN or SYNC ends the current backup, and so does
 // a disconnect.
@@ -22,14 +25,18 @@
 
 #include "seshat/add_ons/backup/rdb_file.hpp"
 #include "seshat/add_ons/backup/record.hpp"
+#include "seshat/add_ons/backup/source.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/kv/replicated_store.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/commands/admin.hpp"
-#include "seshat/server/reply_queue.hpp"
+#include "seshat/server/requests.hpp"
 
-namespace seshat {
+namespace seshat::backup_commands {
+
+[[nodiscard]] inline BackupSource& backups_of(const ServerControl& server) {
+  return *find_part<BackupSource>(server.add_on_parts);
+}
 
 // Converts the records of a backup to the bytes that SYNC sends.
 class SyncRdbEncoder {
@@ -69,132 +76,221 @@ class SyncRdbEncoder {
   backup::RdbWriter rdb_writer_;
 };
 
-// Executes SESHAT.BACKUP and SYNC for one connection.
-class BackupSession {
+// Writes a backup's metadata as a RESP map.
+inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
+                              BackupSource::SqlState sql_state) {
+  const bool has_sql_database = sql_state == BackupSource::SqlState::kInUse;
+  const bool has_unused_sql_files = sql_state == BackupSource::SqlState::kUnused;
+  reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql_database ? 1 : 0) +
+            (has_unused_sql_files ? 1 : 0) + (info.has_databases_above_15 ? 1 : 0));
+  if (info.has_databases_above_15)
+    admin_commands::detail::write_boolean_field(reply, "high-databases", true);
+  if (has_sql_database) admin_commands::detail::write_boolean_field(reply, "sql", true);
+  if (has_unused_sql_files) admin_commands::detail::write_boolean_field(reply, "unused-sql", true);
+  reply.field("cluster", info.cluster_id);
+  reply.field("index", info.last_included_index);
+  reply.field("term", info.last_included_term);
+  reply.field("taken-at-ms", info.taken_at_ms);
+  reply.field("keys", info.key_count);
+  reply.field("version", info.server_version);
+  if (info.shard_log_positions.empty()) return;
+  admin_commands::detail::write_boolean_field(reply, "keep-database-0",
+                                              info.is_database_0_unsharded);
+  reply.bulk("shards");
+  reply.array(info.shard_log_positions.size());
+  for (const backup::ShardLogPosition& position : info.shard_log_positions) {
+    reply.map(3);
+    reply.field("shard", position.shard);
+    reply.field("index", position.index);
+    reply.field("term", position.term);
+  }
+}
+
+// The backup of one connection. Each function finishes its request, perhaps before it returns.
+class BackupSession final : public ConnectionAddOn {
  public:
-  // A callback that runs when a reply is complete. It may run synchronously. The caller must keep
-  // the QueuedReply alive until the callback has run.
-  using DoneCallback = std::function<void()>;
+  explicit BackupSession(InFlightRequests& requests) : requests_(requests) {}
 
-  explicit BackupSession(ReplicatedStore& store) : store_(store) {}
-
-  // Executes one subcommand of SESHAT.BACKUP.
-  void run_subcommand(admin_commands::BackupSubcommand subcommand, QueuedReply& reply,
-                      const DoneCallback& on_done) {
-    switch (subcommand) {
-      case admin_commands::BackupSubcommand::kBegin:
-        return begin_backup(
-            reply,
-            [this, &reply](const backup::BackupInfo& info) {
-              resp::Writer writer = reply.writer();
-              admin_commands::write_backup_info(info, writer, store_.has_sql(),
-                                                store_.has_unused_sql_files());
-            },
-            on_done);
-      case admin_commands::BackupSubcommand::kRead:
-        return store_.backup_source().read_next_records(
-            backup_id_, [&reply, on_done](const Result<std::string>& records) {
-              records ? reply.writer().bulk(*records) : reply.writer().error(records.error().text);
-              on_done();
-            });
-      case admin_commands::BackupSubcommand::kUsers:
-        store_.backup_source().include_acl_users(backup_id_);
-        reply.writer().simple_string("OK");
-        return on_done();
-      case admin_commands::BackupSubcommand::kDone:
-        return record_completed_backup(reply, on_done);
-      case admin_commands::BackupSubcommand::kEnd:
-        end_backup();
-        reply.writer().simple_string("OK");
-        return on_done();
+  void run_step(std::string_view step, Request& request) {
+    resp::Writer reply = request.writer();
+    if (equals_ignoring_case(step, "begin")) {
+      return begin_backup(request, [this, &request](const backup::BackupInfo& info) {
+        resp::Writer writer = request.writer();
+        write_backup_info(info, writer, backups_.sql_state());
+      });
     }
+    if (equals_ignoring_case(step, "read")) {
+      return backups_.read_next_records(backup_id_, [&request](const Result<std::string>& records) {
+        records ? request.writer().bulk(*records) : request.writer().error(records.error().text);
+        request.requests.finish(request);
+      });
+    }
+    if (equals_ignoring_case(step, "done")) return record_completed_backup(request);
+    if (equals_ignoring_case(step, "users")) {
+      backups_.include_acl_users(backup_id_);
+      reply.simple_string("OK");
+    } else if (equals_ignoring_case(step, "end")) {
+      end_backup();
+      reply.simple_string("OK");
+    } else if (equals_ignoring_case(step, "history")) {
+      std::string summary;
+      requests_.host.control().append_info("history", summary);
+      reply.bulk(summary);
+    } else {
+      reply.error("ERR syntax error at " + quote_for_error(step) +
+                  ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END | HISTORY");
+    }
+    requests_.finish(request);
+  }
+  void begin_rdb_transfer(Request& request) {
+    begin_backup(request, [this, &request](const backup::BackupInfo& info) {
+      rdb_encoder_ = std::make_unique<SyncRdbEncoder>(info);
+      requests_.reply_stream = {this, request.command};
+    });
   }
 
-  // Starts a backup for SYNC. On success, `reply` stays empty, and the caller must call
-  // send_next_rdb_chunk() for as long as is_sending_rdb() returns true.
-  void begin_rdb_transfer(QueuedReply& reply, const DoneCallback& on_done) {
-    begin_backup(
-        reply,
-        [this](const backup::BackupInfo& info) {
-          rdb_encoder_ = std::make_unique<SyncRdbEncoder>(info);
-        },
-        on_done);
+  // After an error, the file ends without its end-of-file marker, so that the client notices.
+  void send_next_chunk() override {
+    Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
+    backups_.read_next_records(backup_id_, [this, &request](const Result<std::string>& records) {
+      Result<std::string> rdb_chunk =
+          records ? rdb_encoder_->encode_records(*records) : records.error();
+      if (!rdb_chunk || records->empty()) {
+        end_backup();
+        rdb_encoder_.reset();
+        requests_.reply_stream = {};
+        requests_.session.close_after_reply = true;
+      }
+      if (rdb_chunk) request.reply = *std::move(rdb_chunk);
+      requests_.finish(request);
+    });
   }
-  // Returns whether the SYNC command is sending an RDB file to the client.
-  [[nodiscard]] bool is_sending_rdb() const { return rdb_encoder_ != nullptr; }
-  // Puts the next bytes of the RDB file into `reply`. After an error, the file ends without its
-  // end-of-file marker, so that the client notices.
-  void send_next_rdb_chunk(QueuedReply& reply, const DoneCallback& on_done) {
-    store_.backup_source().read_next_records(
-        backup_id_, [this, &reply, on_done](const Result<std::string>& records) {
-          Result<std::string> rdb_chunk =
-              records ? rdb_encoder_->encode_records(*records) : records.error();
-          if (!rdb_chunk || records->empty()) {
-            end_backup();
-            rdb_encoder_.reset();
-          }
-          if (rdb_chunk) reply.reply = *std::move(rdb_chunk);
-          on_done();
-        });
-  }
-
-  // Ends the backup because the connection has closed.
-  void close() {
+  void on_disconnect() override {
     is_connection_closed_ = true;
     end_backup();
   }
 
  private:
-  using BeginCallback = std::function<void(const backup::BackupInfo&)>;
-
-  // Ends the connection's current backup and starts a new one. Calls `on_begin` on success, or
-  // writes an error to `reply`. Then calls `on_done`.
-  void begin_backup(QueuedReply& reply, const BeginCallback& on_begin,
-                    const DoneCallback& on_done) {
+  // Ends the connection's current backup and starts a new one. Calls `on_begin` on success.
+  void begin_backup(Request& request,
+                    const std::function<void(const backup::BackupInfo&)>& on_begin) {
     end_backup();
-    store_.backup_source().begin_backup(
-        [this, &reply, on_begin, on_done](const Result<StartedBackup>& started_backup) {
-          if (started_backup) {
-            end_backup();  // another request may have begun a backup in the meantime
-            backup_id_ = started_backup->id;
-            backup_taken_at_ms_ = started_backup->info.taken_at_ms;
-            on_begin(started_backup->info);
-          } else {
-            reply.writer().error(started_backup.error().text);
-          }
-          if (is_connection_closed_) end_backup();
-          on_done();
-        });
+    backups_.begin_backup([this, &request, on_begin](const Result<StartedBackup>& started_backup) {
+      if (started_backup) {
+        end_backup();  // another request may have begun a backup in the meantime
+        backup_id_ = started_backup->id;
+        backup_taken_at_ms_ = started_backup->info.taken_at_ms;
+        on_begin(started_backup->info);
+      } else {
+        request.writer().error(started_backup.error().text);
+      }
+      if (is_connection_closed_) end_backup();
+      requests_.finish(request);
+    });
   }
-  // Ends this connection's backup. The cluster also records when the
-  // backup was taken.
-  void record_completed_backup(QueuedReply& reply, const DoneCallback& on_done) {
-    const auto reply_and_finish = [&reply, on_done](const CallReply& response) {
-      resp::Writer writer = reply.writer();
+  // Ends this connection's backup. The cluster also records when the backup was taken.
+  void record_completed_backup(Request& request) {
+    const auto reply_and_finish = [&request](const CallReply& response) {
+      resp::Writer writer = request.writer();
       admin_commands::write_admin_reply(response, writer);
-      on_done();
+      request.requests.finish(request);
     };
     if (backup_taken_at_ms_ == 0)
       return reply_and_finish({CallStatus::kRefused, "this connection has begun no backup"});
     end_backup();
-    store_.send_admin_request({.action = AdminAction::kRecordBackup,
-                               .node = {},
-                               .backup_taken_at_ms = backup_taken_at_ms_},
-                              reply_and_finish);
+    requests_.host.store().send_admin_request({.action = AdminAction::kRecordBackup,
+                                               .node = {},
+                                               .backup_taken_at_ms = backup_taken_at_ms_},
+                                              reply_and_finish);
   }
-
-  // Ends this connection's current backup, if there is one.
   void end_backup() {
-    if (backup_id_ != 0) store_.backup_source().end_backup(std::exchange(backup_id_, 0));
+    if (backup_id_ != 0) backups_.end_backup(std::exchange(backup_id_, 0));
   }
 
-  ReplicatedStore& store_;
+  InFlightRequests& requests_;
+  BackupSource& backups_ = backups_of(requests_.host.control());
   std::uint64_t backup_id_ = 0;                  // id of the current backup, or 0 if none
   std::unique_ptr<SyncRdbEncoder> rdb_encoder_;  // null unless SYNC is sending a file
   std::uint64_t backup_taken_at_ms_ = 0;
-  bool is_connection_closed_ = false;
+  bool is_connection_closed_ = requests_.is_disconnected;
 };
 
-}  // namespace seshat
+inline void run_backup_step(InFlightRequests& requests, const Command& command, Args args) {
+  requests.add_on_state<BackupSession>().run_step(
+      args[1], requests.add(&command, requests.host.limits().max_value_size_bytes));
+}
+
+// Handles SYNC. A Redis replica expects a stream of writes after the file. Seshat sends none, so the
+// replica would keep requesting full copies.
+inline void send_rdb_file(InFlightRequests& requests, const Command& command, Args /*args*/) {
+  if (requests.session.wants_rdb_only)
+    return requests.add_on_state<BackupSession>().begin_rdb_transfer(requests.add(&command, 0));
+  requests.reply_error(
+      "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
+      "use redis-cli --rdb FILE of Redis 7, or seshat backup FILE.rdb");
+}
+
+// Handles BGSAVE [SCHEDULE]. SCHEDULE has no effect: a save always begins at once.
+inline void save_in_background(const LocalCall& call) {
+  if (call.args.size() > 2 ||
+      (call.args.size() == 2 && !equals_ignoring_case(call.args[1], "schedule"))) {
+    return call.reply().error("ERR syntax error");
+  }
+  if (backups_of(call.server).save_status().is_running) {
+    return call.reply().error("ERR Background save already in progress");
+  }
+  backups_of(call.server).start_bgsave();
+  const BgsaveStatus& status = backups_of(call.server).save_status();
+  if (!status.is_running && !status.last_error.empty())
+    return call.reply().error(status.last_error);
+  call.reply().simple_string("Background saving started");
+}
+
+inline void last_save(const LocalCall& call) {
+  call.reply().integer(backups_of(call.server).save_status().last_saved_at_secs);
+}
+
+// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
+// eof" means that the client accepts a file with an end marker instead of a length. "rdb-only 1"
+// means that the client wants only the RDB file.
+inline void replconf(const LocalCall& call) {
+  const Args options = call.args.subspan(1);
+  for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
+    const bool is_rdb_only = equals_ignoring_case(options[i], "rdb-only");
+    if (!is_rdb_only && !equals_ignoring_case(options[i], "capa")) {
+      return call.reply().error("ERR a node of Seshat can't have replicas that are Redis servers");
+    }
+    if (is_rdb_only) call.session.wants_rdb_only = options[i + 1] == "1";
+  }
+  call.reply().simple_string("OK");
+}
+
+// clang-format off
+inline constexpr auto kCommands = std::to_array<Command>({
+    {.name = "bgsave", .local = &save_in_background, .arity = -1, .flags = kAdmin | kNoScript,
+     .group = "server", .since = "1.0.0",
+     .complexity = "O(N) where N is the number of keys, in the background",
+     .summary = "Writes all keys to dump.rdb in the data directory of the node",
+     .syntax = "[SCHEDULE@3.2.2]"},
+    {.name = "lastsave", .local = &last_save, .arity = 1, .flags = kLoading | kStale | kFast,
+     .group = "server", .since = "1.0.0", .complexity = "O(1)",
+     .summary = "Returns when the last BGSAVE succeeded, in seconds since 1970"},
+    {.name = "replconf", .local = &replconf, .arity = -1,
+     .flags = kDangerous | kNoScript | kAdminCommandFlags | kAllowBusy, .group = "server",
+     .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC"},
+    {.name = "sync", .request = &send_rdb_file, .arity = 1,
+     .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForEarlierReplies, .group = "server",
+     .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
+     .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kRequest},
+    {.name = "seshat.backup", .request = &run_backup_step, .arity = 2,
+     .flags = admin_commands::kClusterAdminFlags | kNoMulti,
+     .group = "server", .since = "1.0.0",
+     .complexity = "O(N) where N is the number of keys, for all calls together",
+     .summary = "Reads all keys as they were at one moment, in several steps",
+     .syntax = "(step: BEGIN | USERS | READ | DONE | END | HISTORY)", .kind = CommandKind::kRequest},
+});
+// clang-format on
+
+}  // namespace seshat::backup_commands
 
 #endif  // SESHAT_ADD_ONS_BACKUP_SESSION_HPP

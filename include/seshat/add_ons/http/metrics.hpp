@@ -32,6 +32,7 @@
 #include <sys/resource.h>
 #endif
 
+#include "seshat/add_on.hpp"
 #include "seshat/add_ons/sql/metrics.hpp"
 #include "seshat/base/histogram.hpp"
 #include "seshat/base/process.hpp"
@@ -54,7 +55,8 @@ struct CommandMetrics {
 // The metrics of a node and its clients at one moment.
 struct ServerMetrics {
   NodeMetrics node;
-  std::optional<sql::Metrics> sql;  // nullopt if SQL is disabled
+  std::optional<sql::Metrics> sql;  // for the probes; nullopt if SQL is disabled
+  std::vector<Metric> of_add_ons;
   bool is_stopping = false;
   std::uint64_t started_at_secs = 0;  // Unix time
   std::uint64_t memory_limit_bytes = 0;
@@ -260,7 +262,8 @@ class MetricsPageWriter {
     write_proposal_metrics();
     write_storage_metrics();
     write_client_metrics();
-    if (metrics_.sql) write_sql_metrics(*metrics_.sql);
+    for (const Metric& metric : metrics_.of_add_ons)
+      writer_.write_unlabeled_metric(metric.name, metric.type, metric.help, metric.value);
     write_process_metrics();
   }
 
@@ -448,44 +451,6 @@ class MetricsPageWriter {
       writer_.write_sample({{"setting", setting}}, count);
     write_counter("seshat_received_bytes_total", "Received from clients", metrics_.bytes_read);
     write_counter("seshat_sent_bytes_total", "Sent to clients", metrics_.bytes_written);
-  }
-
-  void write_sql_metrics(const sql::Metrics& sql) {
-    write_gauge("seshat_sql_serving", "1 if SQL clients of this node reach a primary",
-                sql.not_serving_reason.empty() ? 1 : 0);
-    write_gauge("seshat_sql_is_primary", "1 if this node's PostgreSQL is the primary",
-                sql.is_primary ? 1 : 0);
-    write_gauge("seshat_sql_primary_node", "The id of the node with the primary; 0: none",
-                sql.primary_node_id);
-    write_gauge("seshat_sql_commits_wait", "1 if commits wait here until a majority has a copy",
-                sql.are_commits_blocked ? 1 : 0);
-    write_gauge("seshat_sql_archive_fails", "1 if this node can't archive WAL",
-                sql.is_archiving_failing ? 1 : 0);
-    write_gauge("seshat_sql_archive_lag_seconds",
-                "How long committed WAL has waited for this node's archive", sql.archive_lag_secs);
-    write_counter("seshat_sql_archive_gaps_total", "Gaps that this node has left in its archive",
-                  sql.archive_gap_count);
-    write_gauge("seshat_sql_has_copy", "1 if this node has a copy of the database",
-                sql.has_database_copy ? 1 : 0);
-    write_gauge("seshat_sql_copies", "Nodes that report a copy of the database",
-                sql.database_copy_count);
-    write_counter("seshat_sql_wal_bytes_total", "The end of the committed WAL", sql.wal_end_lsn);
-    write_gauge("seshat_sql_kept_wal_bytes", "WAL that some node still needs",
-                sql.retained_wal_bytes);
-    write_gauge("seshat_sql_replay_lag_bytes", "Committed WAL that this replica has not replayed",
-                sql.replay_lag_bytes);
-    write_gauge("seshat_sql_connections", "Connected SQL clients", sql.connection_count);
-    write_counter("seshat_sql_failures_total",
-                  "Failures of PostgreSQL, and of attempts to get a copy",
-                  sql.postgres_failure_count);
-    write_gauge("seshat_sql_outbox_waiting",
-                "Transactions whose commands of at_commit have not run",
-                sql.outbox_pending_transaction_count);
-    write_counter("seshat_sql_outbox_executed_total", "Commands of at_commit that were executed",
-                  sql.outbox_executed_command_count);
-    write_counter("seshat_sql_outbox_failed_total",
-                  "Commands of at_commit that ended with an error",
-                  sql.outbox_failed_command_count);
   }
 
   void write_process_metrics() {

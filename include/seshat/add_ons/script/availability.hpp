@@ -9,6 +9,7 @@
 #include <string_view>
 
 #include "seshat/add_ons/script/arena.hpp"
+#include "seshat/base/result.hpp"
 
 namespace seshat::script {
 
@@ -22,15 +23,20 @@ inline constexpr std::string_view kLuaUnavailableError =
     "ERR this program was built without Lua, so it can't run scripts; `make help` says how to "
     "build it with Lua";
 
-// Reserves address space for `thread_count` threads that run scripts. Returns false if the system
-// refuses. Call this function at startup. A later failure would be fatal, because the node can't
-// skip a script in the Raft log.
-[[nodiscard]] inline bool try_reserve_arenas([[maybe_unused]] std::size_t thread_count) {
-#ifdef SESHAT_WITH_LUA
-  return Arena::try_reserve_address_space(thread_count);
-#else
-  return true;
-#endif
+inline constexpr const char* kScriptAddressSpaceError =
+    "scripts need 1.5 GB of address space, and 0.25 GB more for each of many shards, but the "
+    "system refuses it: raise the limit of this "
+    "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
+    "vm.overcommit_memory to 0";
+
+// Reserves address space for the threads that run scripts; see AddOn::reserve_for_threads. A later
+// failure would be fatal, because the node can't skip a script in the Raft log.
+[[nodiscard]] inline Result<void> reserve_arenas(std::size_t shard_thread_count) {
+  // The apply thread, two pool threads, and the three that run iterations of the event loop.
+  constexpr std::size_t kThreadCount = 6;
+  if (!kIsLuaAvailable || Arena::try_reserve_address_space(kThreadCount + shard_thread_count))
+    return {};
+  return Error{kScriptAddressSpaceError};
 }
 
 }  // namespace seshat::script

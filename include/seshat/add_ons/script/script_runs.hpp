@@ -285,9 +285,9 @@ class BudgetedScriptHost : public script::ScriptHost {
 
  protected:
   BudgetedScriptHost(const BudgetedRows<Rows>& rows, std::string_view acl_rules_text,
-                     ScriptCallRecorder* recorder, ClusterVersion version,
+                     ScriptCallRecorder* recorder, const CommandIndex& commands,
                      std::uint64_t max_steps_without_command = Budget::kUnlimited)
-      : known_commands_(commands_for_scripts(version)),
+      : known_commands_(commands),
         user_permissions_(
             cached_script_permissions(acl_rules_text, known_commands_.all_commands())),
         rows_(rows),
@@ -344,10 +344,11 @@ class BudgetedScriptHost : public script::ScriptHost {
 class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
  public:
   LogEntryScriptHost(const CommandToApply& invocation, std::uint32_t script_flags)
-      : BudgetedScriptHost(invocation.keyspace.rows(), invocation.permissions,
-                           invocation.keyspace.script_call_recorder(),
-                           invocation.keyspace.cluster_version(),
-                           max_steps_between_commands(invocation.keyspace)),
+      : BudgetedScriptHost(
+            invocation.keyspace.rows(), invocation.permissions,
+            invocation.keyspace.script_call_recorder(),
+            commands_for_scripts(invocation.keyspace.cluster_version(), invocation.add_ons),
+            max_steps_between_commands(invocation.keyspace)),
         script_invocation_(invocation),
         per_command_budget_{invocation.keyspace.memory_limit_bytes(
                                 invocation.budget->max_memory_bytes, invocation.max_memory_bytes),
@@ -512,7 +513,8 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
  public:
   ReadPathScriptHost(const ReadCall& read_call, const BudgetedMap& map, bool is_read_only)
       : BudgetedScriptHost(map, read_call.permissions, read_call.call_recorder,
-                           read_call.cluster_version, read_call.max_steps_between_commands),
+                           commands_for_scripts(read_call.cluster_version, read_call.add_ons),
+                           read_call.max_steps_between_commands),
         read_call_(read_call),
         budgeted_map_(map),
         is_read_only_(is_read_only),
@@ -627,7 +629,7 @@ inline Lookup run_script_as_read(const ReadCall& call, const script::ScriptCall&
   const script::StopReason interpreter_stop_reason = lua.run(script, limits, host, reply);
   const bool has_drawn = host.has_drawn() || lua.random_draw_count() != draw_count_before;
   if (has_drawn && !is_read_only && host.stop_reason() != Lookup::kFailed &&
-      !is_proven_read_only(script.body, commands_for_scripts(call.cluster_version))) {
+      !is_proven_read_only(script.body, commands_for_scripts(call.cluster_version, call.add_ons))) {
     reply.cut_back(reply_size_before_script);
     call.scratch.has_script_drawn = true;
     return Lookup::kAbsent;

@@ -14,6 +14,7 @@
 #include <string>
 #include <vector>
 
+#include "seshat/add_on.hpp"
 #include "seshat/add_ons/sql/wal_log.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/format/raft_types.hpp"
@@ -121,6 +122,19 @@ class RaftGroup {
  protected:
   ~RaftGroup() = default;
 };
+
+// The add-on's part in a node, as its part in the server finds it.
+class RaftGroupOwner {
+ public:
+  [[nodiscard]] virtual RaftGroup& raft_group() = 0;
+
+ protected:
+  ~RaftGroupOwner() = default;
+};
+
+// Returns null unless sql.enabled is set. add_ons/sql/on_node.hpp has the body.
+template <class = void>
+[[nodiscard]] std::unique_ptr<NodeAddOn> open_group(const NodeParts& node);
 
 }  // namespace seshat::sql
 

@@ -67,6 +67,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
     }
     acl_status_ = access;
     cluster_version_ = store_.cluster_version();
+    disabled_add_ons_ = store_.disabled_add_ons();
     all_nodes_have_lua_ = store_.all_nodes_have_lua();
   }
   // Returns whether Redis clients are subject to access control.
@@ -244,6 +245,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
     }
     if (command->min_cluster_version > cluster_version_)
       return Error{command_too_new_error(*command)};
+    if (auto error_text = disabled_command_error(*command, disabled_add_ons_); !error_text.empty())
+      return Error{error_text};
     const std::string name(command->name);
     if (!has_valid_arity(*command, args.size())) {
       return Error{"ERR wrong number of arguments for '" + name + "' command"};
@@ -260,7 +263,8 @@ class SqlRedisBridge final : public sql::RedisBridge {
   [[nodiscard]] bool needs_newer_cluster_version(const OutboxRow& row) const {
     const std::vector<std::string_view> args(row.command.args.begin(), row.command.args.end());
     const Command* command = kv::find(args);
-    return command != nullptr && command->min_cluster_version > cluster_version_;
+    return command != nullptr && (command->min_cluster_version > cluster_version_ ||
+                                  !disabled_command_error(*command, disabled_add_ons_).empty());
   }
   // Encodes a batch of outbox commands as the arguments of a log entry.
   [[nodiscard]] static std::vector<std::string> encode_outbox_batch(const OutboxBatch& batch) {
@@ -284,7 +288,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards routing_table_, outbox_routing_table_, limits_ and full_shards_. The event loop writes
+  // Guards the members down to disabled_add_ons_. The event loop writes
   // them, and other threads read them.
   mutable std::mutex mutex_;
   RoutingTable routing_table_ = store_.routing_table();
@@ -293,6 +297,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
   const std::uint32_t configured_database_count_;
   kv::Limits limits_;
   std::set<GroupId> full_shards_;
+  std::string disabled_add_ons_{store_.disabled_add_ons()};
   CallbackWaiters waiters_;
   // Whether Redis clients are subject to access control.
   std::atomic<AclStatus> acl_status_{AclStatus::kUnknown};

@@ -4,7 +4,6 @@
 //   MEMBERS, STATUS                              answered from what this node knows
 //   LEAVE, PROMOTE, TRANSFER-LEADER, SNAPSHOT    arguments ──> AdminRequest ──> the cluster
 //                                                CallReply ──> +OK, or an error with advice
-//   BACKUP                                       add_ons/backup/session.hpp
 //   TRACE NEXT     traces this connection's next request, and returns the trace id. If that request
 //                  is MULTI, the EXEC is traced.
 //   TRACE GET 17   returns trace 17, or null if there is none. Returns an empty list while other
@@ -28,7 +27,6 @@
 #include <string_view>
 #include <vector>
 
-#include "seshat/add_ons/backup/record.hpp"
 #include "seshat/cluster/topology.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/server/control.hpp"
@@ -425,71 +423,13 @@ inline std::optional<std::string> parse_snapshot(Args, AdminRequest& request) {
   return std::nullopt;
 }
 
-// ---- BACKUP -------------------------------------------------------------------------------------
-
-// The subcommands of SESHAT.BACKUP:
-//   BEGIN  replies with a map that describes the backup.
-//   USERS  includes the ACL users in the backup.
-//   READ   replies with the next records as one string (docs/backup.md), or with "" at the end.
-//   DONE   tells the cluster that the client has stored a complete backup.
-//   END    ends the backup early. Closing the connection does the same.
-enum class BackupSubcommand : std::uint8_t { kBegin, kUsers, kRead, kDone, kEnd };
-
-// Parses the subcommand of SESHAT.BACKUP. Returns nullopt for an unknown subcommand.
-inline std::optional<BackupSubcommand> parse_backup_subcommand(Args args) {
-  if (equals_ignoring_case(args[1], "begin")) return BackupSubcommand::kBegin;
-  if (equals_ignoring_case(args[1], "read")) return BackupSubcommand::kRead;
-  if (equals_ignoring_case(args[1], "users")) return BackupSubcommand::kUsers;
-  if (equals_ignoring_case(args[1], "done")) return BackupSubcommand::kDone;
-  if (equals_ignoring_case(args[1], "end")) return BackupSubcommand::kEnd;
-  return std::nullopt;
-}
-
-// Replies to SESHAT.BACKUP HISTORY with a HistorySummary (cluster/history.hpp), and to an unknown
-// subcommand with an error. RequestExecutor runs the other subcommands.
-inline void reply_backup_history(const LocalCall& call) {
-  if (equals_ignoring_case(call.args[1], "history")) {
-    std::string summary;
-    call.server.append_info("history", summary);
-    return call.reply().bulk(summary);
-  }
-  call.reply().error("ERR syntax error at " + quote_for_error(call.args[1]) +
-                     ": SESHAT.BACKUP BEGIN | USERS | READ | DONE | END | HISTORY");
-}
-
-// Writes a backup's metadata as a RESP map.
-inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& reply,
-                              bool has_sql_database, bool has_unused_sql_files) {
-  reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql_database ? 1 : 0) +
-            (has_unused_sql_files ? 1 : 0) + (info.has_databases_above_15 ? 1 : 0));
-  if (info.has_databases_above_15) detail::write_boolean_field(reply, "high-databases", true);
-  if (has_sql_database) detail::write_boolean_field(reply, "sql", true);
-  if (has_unused_sql_files) detail::write_boolean_field(reply, "unused-sql", true);
-  reply.field("cluster", info.cluster_id);
-  reply.field("index", info.last_included_index);
-  reply.field("term", info.last_included_term);
-  reply.field("taken-at-ms", info.taken_at_ms);
-  reply.field("keys", info.key_count);
-  reply.field("version", info.server_version);
-  if (info.shard_log_positions.empty()) return;
-  detail::write_boolean_field(reply, "keep-database-0", info.is_database_0_unsharded);
-  reply.bulk("shards");
-  reply.array(info.shard_log_positions.size());
-  for (const backup::ShardLogPosition& position : info.shard_log_positions) {
-    reply.map(3);
-    reply.field("shard", position.shard);
-    reply.field("index", position.index);
-    reply.field("term", position.term);
-  }
-}
-
 // ---- Access checks, and replies to admin requests -----------------------------------------------
 
 // Returns an error text if this client may not use the command, and nullopt otherwise.
 inline std::optional<std::string> check_admin_access(const Command& command,
                                                      const Session& session) {
   const bool is_admin_command =
-      command.kind == CommandKind::kAdmin || command.kind == CommandKind::kSql;
+      command.kind == CommandKind::kAdmin || command.kind == CommandKind::kRequest;
   if (!is_admin_command || session.has_sent_correct_password) return std::nullopt;
   if (is_local_client(session.address, session.local_address)) return std::nullopt;
   return "DENIED " + to_upper(command.name) +
@@ -590,11 +530,6 @@ inline constexpr auto kTraceSubcommands = std::to_array<Command>({
      .summary = "Traces the next request of this connection, and returns the id of the trace"},
 });
 inline constexpr auto kCommands = std::to_array<Command>({
-    {.name = "seshat.backup", .local = &reply_backup_history, .arity = 2,
-     .flags = kClusterAdminFlags | kNoMulti, .group = "server", .since = "1.0.0",
-     .complexity = "O(N) where N is the number of keys, for all calls together",
-     .summary = "Reads all keys as they were at one moment, in several steps",
-     .syntax = "(step: BEGIN | USERS | READ | DONE | END | HISTORY)", .kind = CommandKind::kBackup},
     {.name = "seshat.compact", .admin = &parse_compact, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "1.1.0",
      .complexity = "O(N) where N is the size of the data, in the background",
@@ -634,10 +569,6 @@ inline constexpr auto kCommands = std::to_array<Command>({
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of keys, in the background",
      .summary = "Builds a snapshot of every group on this node"},
-    {.name = "seshat.sql", .arity = -2, .flags = kClusterAdminFlags | kNoMulti | kSkipSlowlog,
-     .group = "server", .since = "1.0.0", .complexity = "Depends on the action",
-     .summary = "Shows the PostgreSQL servers of the cluster",
-     .syntax = "action [argument...]", .kind = CommandKind::kSql},
     {.name = "seshat.status", .local = &show_status, .arity = 1, .flags = kClusterAdminFlags,
      .group = "server", .since = "0.2.0",
      .complexity = "O(N) where N is the number of members and groups",

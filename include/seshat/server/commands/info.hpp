@@ -69,6 +69,7 @@ inline void append_section(const LocalCall& call, std::string_view section, std:
                      ",bind=" + local.host + ",port=" + std::to_string(local.port));
   }
   call.server.append_info(section, out);
+  for (const AddOnPart* part : call.server.add_on_parts) part->append_info(section, out);
   append_constant_fields(section, out);
 }
 

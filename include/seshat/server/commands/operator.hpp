@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR, BGSAVE and others.
+// seshat/server/commands/operator.hpp - CONFIG, SLOWLOG, LATENCY, MONITOR and others.
 //
 // Replies and errors are those of Redis 7.4. Unsupported operations, such as CONFIG REWRITE and
 // SHUTDOWN ABORT, reply with an error.
@@ -349,52 +349,6 @@ inline void shutdown(const LocalCall& call) {
           : "ERR No shutdown in progress.");
 }
 
-// ---- BGSAVE, SYNC -------------------------------------------------------------------------------
-
-// Handles BGSAVE [SCHEDULE]. SCHEDULE has no effect: a save always begins at once.
-inline void save_in_background(const LocalCall& call) {
-  if (call.args.size() > 2 ||
-      (call.args.size() == 2 && !equals_ignoring_case(call.args[1], "schedule"))) {
-    return call.reply().error("ERR syntax error");
-  }
-  if (call.server.save_status().is_running) {
-    return call.reply().error("ERR Background save already in progress");
-  }
-  call.server.start_bgsave();
-  const BgsaveStatus& status = call.server.save_status();
-  if (!status.is_running && !status.last_error.empty())
-    return call.reply().error(status.last_error);
-  call.reply().simple_string("Background saving started");
-}
-
-inline void last_save(const LocalCall& call) {
-  call.reply().integer(call.server.save_status().last_saved_at_secs);
-}
-
-// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
-// eof" means that the client accepts a file with an end marker instead of a length. "rdb-only 1"
-// means that the client wants only the RDB file. See add_ons/backup/session.hpp.
-inline void replconf(const LocalCall& call) {
-  const Args options = call.args.subspan(1);
-  for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
-    const bool is_rdb_only = equals_ignoring_case(options[i], "rdb-only");
-    if (!is_rdb_only && !equals_ignoring_case(options[i], "capa")) {
-      return call.reply().error("ERR a node of Seshat can't have replicas that are Redis servers");
-    }
-    if (is_rdb_only) call.session.wants_rdb_only = options[i + 1] == "1";
-  }
-  call.reply().simple_string("OK");
-}
-
-// Refuses SYNC from a Redis replica. A replica expects a full copy of the data, followed by a
-// stream of writes. Seshat sends no such stream, so the replica would keep requesting full copies.
-// After REPLCONF rdb-only 1, RequestExecutor handles SYNC instead.
-inline void reject_replica_sync(const LocalCall& call) {
-  call.reply().error(
-      "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
-      "use redis-cli --rdb FILE of Redis 7, or seshat backup FILE.rdb");
-}
-
 // ---- Tables -------------------------------------------------------------------------------------
 
 // clang-format off
@@ -452,17 +406,9 @@ inline constexpr auto kSlowLogSubcommands = std::to_array<Command>({
      .summary = "Empties the slow log"},
 });
 inline constexpr auto kCommands = std::to_array<Command>({
-    {.name = "bgsave", .local = &save_in_background, .arity = -1, .flags = kAdmin | kNoScript,
-     .group = "server", .since = "1.0.0",
-     .complexity = "O(N) where N is the number of keys, in the background",
-     .summary = "Writes all keys to dump.rdb in the data directory of the node",
-     .syntax = "[SCHEDULE@3.2.2]"},
     {.name = "config", .arity = -2, .group = "server", .since = "2.0.0",
      .complexity = "Depends on subcommand.", .summary = "A container for configuration commands",
      .subcommands = kConfigSubcommands},
-    {.name = "lastsave", .local = &last_save, .arity = 1, .flags = kLoading | kStale | kFast,
-     .group = "server", .since = "1.0.0", .complexity = "O(1)",
-     .summary = "Returns when the last BGSAVE succeeded, in seconds since 1970"},
     {.name = "latency", .arity = -2, .group = "server", .since = "2.8.13",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about slow events", .subcommands = kLatencySubcommands},
@@ -472,9 +418,6 @@ inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "monitor", .local = &monitor, .arity = 1,
      .flags = kNoScript | kAdminCommandFlags | kNoMulti, .group = "server", .since = "1.0.0",
      .complexity = "O(1)", .summary = "Shows the requests that clients send to this node"},
-    {.name = "replconf", .local = &replconf, .arity = -1,
-     .flags = kDangerous | kNoScript | kAdminCommandFlags | kAllowBusy, .group = "server",
-     .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC"},
     {.name = "shutdown", .local = &shutdown, .arity = -1,
      .flags = kNoScript | kAdminCommandFlags | kNoMulti | kAllowBusy, .group = "server",
      .since = "1.0.0", .complexity = "Waits for work in progress", .summary = "Stops this node",
@@ -482,10 +425,6 @@ inline constexpr auto kCommands = std::to_array<Command>({
     {.name = "slowlog", .arity = -2, .group = "server", .since = "2.2.12",
      .complexity = "Depends on subcommand.",
      .summary = "A container for commands about the slow log", .subcommands = kSlowLogSubcommands},
-    {.name = "sync", .local = &reject_replica_sync, .arity = 1,
-     .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForEarlierReplies, .group = "server",
-     .since = "1.0.0", .complexity = "O(N) where N is the number of keys",
-     .summary = "Sends all keys as an RDB file, to redis-cli --rdb", .kind = CommandKind::kRdbSync},
     {.name = "time", .local = &time, .arity = 1, .flags = kLoading | kStale | kFast,
      .group = "server", .since = "2.6.0", .complexity = "O(1)",
      .summary = "Returns the time of this machine"},

@@ -5,7 +5,7 @@
 //             ──> write         write.hpp ────────────────>     ^
 //             ──> EXEC, script  transaction.hpp ────────────────┤
 //             ──> many shards   multi_shard.hpp ────────────────┤
-//             ──> backup        add_ons/backup/file.hpp ─────────────────────┤
+//             ──> an add-on's   Command::request ───────────────┤
 //             ──> a change of users, a request to the cluster ──┤
 //             ──> all others: the server answers at once ───────┘
 //
@@ -19,7 +19,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/add_ons/backup/session.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/config/live_settings.hpp"
 #include "seshat/format/records.hpp"
@@ -93,8 +92,7 @@ class PublishRequest final : public Request {
 // Executes the validated requests of one client connection.
 class RequestExecutor {
  public:
-  explicit RequestExecutor(InFlightRequests& requests)
-      : requests_(requests), backup_session_(requests.host.store()) {
+  explicit RequestExecutor(InFlightRequests& requests) : requests_(requests) {
     requests.rerun_as_multi_shard = [this](Request& replaced_request, Args args) {
       run_multi_shard(*replaced_request.command, args, &replaced_request);
     };
@@ -109,6 +107,10 @@ class RequestExecutor {
     if (command.min_cluster_version > ClusterVersion::kPrevious &&
         command.min_cluster_version > requests_.host.store().cluster_version())
       return send_refusal_reply(args, "-" + command_too_new_error(command) + "\r\n");
+    if (const auto add_ons = requests_.host.store().disabled_add_ons(); !add_ons.empty()) {
+      const std::string error_text = disabled_command_error(command, add_ons);
+      if (!error_text.empty()) return send_refusal_reply(args, "-" + error_text + "\r\n");
+    }
     if (session.should_queue(command)) return transaction_executor_.queue_command(command, args);
     if (requests_.host.control().monitor_feed.has_clients()) feed_monitors(command, args);
     if (is_audit_candidate(command))
@@ -122,21 +124,14 @@ class RequestExecutor {
         return run_write(command, args);
       case CommandKind::kAdmin:
         return run_cluster_admin_command(command, args);
-      case CommandKind::kSql:
-        return run_sql_admin_command(command, args);
+      case CommandKind::kRequest:
+        return command.request(requests_, command, args);
       case CommandKind::kChangeUsers:
         return run_acl_change(command, args);
       case CommandKind::kExec:
         if (!session.transaction.has_work_for_exec()) break;
         audit_transaction();
         return transaction_executor_.run_exec(command);
-      case CommandKind::kBackup:
-        if (const auto subcommand = admin_commands::parse_backup_subcommand(args))
-          return run_backup_subcommand(command, *subcommand);
-        break;
-      case CommandKind::kRdbSync:
-        if (session.wants_rdb_only) return run_rdb_sync_command(command);
-        break;
       case CommandKind::kCountSubscribers:
         if (pubsub_commands::is_subscriber_count_query(args) && requests_.should_forward()) {
           return run_pubsub_query(command, args);
@@ -192,20 +187,9 @@ class RequestExecutor {
     reply.remove_suffix(2);
     requests_.reply_error("EXECABORT Transaction discarded because of: " + std::string(reply));
   }
-  // Returns whether SYNC is sending an RDB file. During the transfer, call send_next_rdb_chunk()
-  // whenever all replies are complete and the output buffer has room. The connection is closed when
-  // the file has been sent.
-  [[nodiscard]] bool is_sending_rdb() const { return backup_session_.is_sending_rdb(); }
-  void send_next_rdb_chunk() {
-    Request& request = requests_.add(nullptr, requests_.host.limits().max_value_size_bytes);
-    backup_session_.send_next_rdb_chunk(request, [this, &request] {
-      if (!backup_session_.is_sending_rdb()) requests_.session.close_after_reply = true;
-      requests_.finish(request);
-    });
-  }
   // Handles the client's disconnect. Requests in flight finish without replies.
   void on_disconnect() {
-    backup_session_.close();
+    for (const auto& state : requests_.add_on_states) state->on_disconnect();
     requests_.on_disconnect();
   }
 
@@ -265,7 +249,7 @@ class RequestExecutor {
   }
 
   void run_read(const Command& command, Args args) {
-    if (command.has_flag(kAllowBusy) && command.name.ends_with("|kill"))
+    if (command.has_flag(kDropsSlowWrites))
       return requests_.add<ScriptKillRequest>(&command, 0).begin();
     if (RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
                                                requests_.session.database))
@@ -286,11 +270,9 @@ class RequestExecutor {
       return requests_.reply_error(
           "NOPERM this command runs others, so its user needs all permissions: ~* &* +@all");
     }
-    if (command.has_flag(kAdmin) && command.access_scope == AccessScope::kSlot &&
-        !args[4].empty() && args[3].empty() &&
-        has_pending_key_moves(requests_.routing.shard_map())) {
-      return requests_.reply_error(
-          "ERR an import can't begin while keys move to other shards; see seshat shards");
+    if (command.find_refusal != nullptr) {
+      const std::string_view error_text = command.find_refusal(requests_.host.store(), args);
+      if (!error_text.empty()) return requests_.reply_error(error_text);
     }
     const bool is_broadcast = RouteBuilder::must_broadcast_to_shards(requests_.routing, command,
                                                                      requests_.session.database);
@@ -368,19 +350,6 @@ class RequestExecutor {
       request.requests.finish(request);
     });
   }
-  // Executes SESHAT.SQL, the command that administers PostgreSQL.
-  void run_sql_admin_command(const Command& command, Args args) {
-    if (const auto access_error = admin_commands::check_admin_access(command, requests_.session)) {
-      return requests_.reply_error(*access_error);
-    }
-    Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
-    requests_.host.control().run_sql_admin_command(
-        args.subspan(1), [&request](const std::string& reply) {
-          resp::Writer writer = request.writer();
-          kv::reply_in_client_protocol(reply, nullptr, writer);
-          request.requests.finish(request);
-        });
-  }
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;
     std::vector<std::string> user_change_args;
@@ -398,23 +367,11 @@ class RequestExecutor {
                      .routing_epoch = requests_.routing.routing_epoch()};
     request.propose(std::move(operation));
   }
-  // Executes one step of a backup, such as SESHAT.BACKUP BEGIN or READ.
-  void run_backup_subcommand(const Command& command, admin_commands::BackupSubcommand subcommand) {
-    Request& request = requests_.add(&command, requests_.host.limits().max_value_size_bytes);
-    backup_session_.run_subcommand(subcommand, request,
-                                   [this, &request] { requests_.finish(request); });
-  }
-  // Executes the Redis command SYNC, which sends the client an RDB file.
-  void run_rdb_sync_command(const Command& command) {
-    Request& request = requests_.add(&command, 0);
-    backup_session_.begin_rdb_transfer(request, [this, &request] { requests_.finish(request); });
-  }
 
   InFlightRequests& requests_;
   ReadExecutor read_executor_{requests_};
   WriteExecutor write_executor_{requests_, read_executor_};
   TransactionExecutor transaction_executor_{requests_, read_executor_};
-  BackupSession backup_session_;
 };
 
 }  // namespace seshat

@@ -196,8 +196,8 @@ class TransactionExecutor {
     std::string error_text;
     // CLIENT REPLY is refused, because it would leave gaps in EXEC's reply.
     const bool is_client_reply_command = command.name == "client|reply";
-    if (command.kind == CommandKind::kAdmin || command.has_flag(kNoMulti) ||
-        is_client_reply_command) {
+    if (command.kind == CommandKind::kAdmin || command.kind == CommandKind::kRequest ||
+        command.has_flag(kNoMulti) || is_client_reply_command) {
       error_text = "ERR Command not allowed inside a transaction";
     } else if (command.has_flag(kDenyOom) && requests_.host.store().is_disk_full(
                                                  RouteBuilder(requests_.routing, requests_.session)

@@ -172,7 +172,7 @@ class KeyspaceComparison {
   void store_digest(const KeyDigest& key_digest) {
     auto& [temp_file, write_buffer] =
         digest_buckets_[(fnv1a(key_digest.display_name) >> 32) % digest_buckets_.size()];
-    backup::append_length_prefixed(key_digest.display_name, write_buffer);
+    append_length_prefixed(key_digest.display_name, write_buffer);
     for (const std::uint64_t number :
          {std::uint64_t{current_side_}, key_digest.expires_at_ms, key_digest.digest})
       append_varint(write_buffer, number);
