@@ -613,7 +613,10 @@ inline Result<std::unique_ptr<Store>> Store::open(StoreOptions options) {
   Store& store = *new_store;
   StoreDatabase& database = store.database_;
   Result<void> opened = database.open(
-      [&store](const std::string& error_message) { store.report_fatal_error(error_message); });
+      [&store](const std::string& error_message) { store.report_fatal_error(error_message); },
+      [&store](GroupId group, const rocksdb::Status& status) {
+        store.report_read_error(group, status);
+      });
   if (!opened) return opened.error();
   store.identity_ = database.identity();
   store.is_new_node_ = database.has_no_group_data();

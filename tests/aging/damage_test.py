@@ -54,10 +54,10 @@ def stopped_with_files(cluster, size_bytes=IN_BLOB_FILE):
     return node, values
 
 
-def flip_a_bit(node, value):
-    """Changes the value in the data, and not in the Raft log."""
+def flip_a_bit(node, value, in_log=False):
+    """Changes the value either in the data or in the Raft log."""
     [file] = [file for file in (node.data / "rocksdb").iterdir() if file.suffix in (".sst", ".blob")
-              and value[500:532] in (content := file.read_bytes()) and b"log:0" not in content]  # fmt: skip
+              and value[500:532] in (content := file.read_bytes()) and (b"log:0" in content) == in_log]  # fmt: skip
     file.write_bytes(file.read_bytes().replace(value[500:532], bytes([value[500] ^ 1]) + value[501:532]))
     return file
 
@@ -189,6 +189,20 @@ def test_a_single_node_reports_damage_and_serves_its_other_keys(start_cluster, r
         assert eventually(lambda: count(node, "damaged_reads") > 0)
         assert ask(node.port, "GET", "k299") == ("$", values["k299"]) and ask(node.port, "SET", "new", start) == ("+", b"OK")
         assert node.stop(signal.SIGTERM) == 0
+
+
+def test_a_single_node_goes_on_after_rocksdb_has_met_damage_in_its_log(start_cluster):
+    node, values = stopped_with_files(start_cluster(1))
+    lead(node.start())
+    ask(node.port, "SET", "large", "x" * 9_000_000)  # so that a start does not load the entries before it
+    ask(node.port, "SESHAT.COMPACT")
+    assert node.stop(signal.SIGTERM) == 0
+    flip_a_bit(node, values["k150"], in_log=True)
+    lead(node.start())
+    # The end of a read's snapshot makes RocksDB rewrite the oldest tables of the log.
+    assert eventually(lambda: ask(node.port, "GET", "k150") == ("$", values["k150"]) and count(node, "damaged_reads") > 0)
+    assert eventually(lambda: "some data is damaged" in node.log.read_text())
+    assert ask(node.port, "SET", "new", 1) == ("+", b"OK") and node.stop(signal.SIGTERM) == 0
 
 
 def test_the_only_replica_of_a_shard_stays_although_the_cluster_has_other_nodes(start_cluster):

@@ -85,6 +85,8 @@ class StoreDatabase {
 
   // A callback for errors in RocksDB's background threads (flush, compaction).
   using BackgroundErrorCallback = std::function<void(const std::string&)>;
+  // A callback for damage that one of RocksDB's own compactions has met. The database stays writable.
+  using DamageCallback = std::function<void(GroupId, const rocksdb::Status&)>;
 
   // `on_read_retry` is called when the disk has failed a read, which is then repeated.
   explicit StoreDatabase(StoreOptions options, ReadErrorCallback on_read_retry = {})
@@ -99,7 +101,8 @@ class StoreDatabase {
   ~StoreDatabase() { close(); }
 
   // Opens the data directory and RocksDB, and loads or creates the node's identity.
-  [[nodiscard]] Result<void> open(BackgroundErrorCallback on_background_error);
+  [[nodiscard]] Result<void> open(BackgroundErrorCallback on_background_error,
+                                  DamageCallback on_damage = {});
   // Closes RocksDB and stops its threads. Nothing from this object may be used afterwards.
   void close();
 
@@ -234,11 +237,9 @@ class StoreDatabase {
                                            {"blob_garbage_collection_age_cutoff",
                                             std::to_string(step.moved_blob_file_fraction)}});
     }
-    is_in_compaction_step_ = true;
     if (status.ok())
       status =
           db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
-    is_in_compaction_step_ = false;
     if (step.moved_blob_file_fraction != 0)
       set_options(column_family, {{"enable_blob_garbage_collection", "false"}})
           .PermitUncheckedError();
@@ -287,10 +288,13 @@ class StoreDatabase {
   // Handles RocksDB's background events: reports errors and tracks compactions.
   class BackgroundEventListener final : public rocksdb::EventListener {
    public:
-    BackgroundEventListener(BackgroundErrorCallback on_background_error, DiskSpace& disk_space)
-        : on_background_error_(std::move(on_background_error)), disk_space_(disk_space) {}
-    void OnBackgroundError(rocksdb::BackgroundErrorReason, rocksdb::Status* error) override {
-      if (is_in_compaction_step_ && is_damage(*error)) {
+    BackgroundEventListener(BackgroundErrorCallback on_background_error, DamageCallback on_damage,
+                            DiskSpace& disk_space)
+        : on_background_error_(std::move(on_background_error)),
+          on_damage_(std::move(on_damage)),
+          disk_space_(disk_space) {}
+    void OnBackgroundError(rocksdb::BackgroundErrorReason reason, rocksdb::Status* error) override {
+      if (reason == rocksdb::BackgroundErrorReason::kCompaction && is_damage(*error)) {
         *error = rocksdb::Status::OK();
         return;
       }
@@ -307,8 +311,13 @@ class StoreDatabase {
     void OnCompactionBegin(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
       lower_thread_priority();
     }
-    void OnCompactionCompleted(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
+    void OnCompactionCompleted(rocksdb::DB*, const rocksdb::CompactionJobInfo& job) override {
       ++compaction_count_;
+      if (!on_damage_ || !is_damage(job.status)) return;
+      GroupId group = kSystemGroup;  // RocksDB compacts only its rows, and the logs
+      for (GroupId id; id.value < kMaxGroups; ++id.value)
+        if (job.cf_name == store_detail::log_column_family_name(id)) group = id;
+      on_damage_(group, job.status);
     }
     void OnTableFileCreated(const rocksdb::TableFileCreationInfo& table) override {
       if (table.reason == rocksdb::TableFileCreationReason::kCompaction)
@@ -322,6 +331,7 @@ class StoreDatabase {
 
    private:
     BackgroundErrorCallback on_background_error_;
+    DamageCallback on_damage_;
     DiskSpace& disk_space_;
     std::atomic<std::uint64_t> compaction_count_{0};
   };
@@ -434,8 +444,6 @@ class StoreDatabase {
                  "and log entries of this node. " + node_rebuild_instructions(path())};
   }
 
-  static inline thread_local bool is_in_compaction_step_ = false;
-
   std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
   StoreOptions options_;
   std::optional<DataDir> data_dir_;
@@ -474,15 +482,16 @@ class StoreDatabase {
 // Bodies
 // =================================================================================================
 
-inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_background_error) {
+inline Result<void> StoreDatabase::open(BackgroundErrorCallback on_background_error,
+                                        DamageCallback on_damage) {
   if (Result<void> result = open_data_dir(); !result) return result;
   db_options_ = store_detail::make_db_options(options_);
   wal_zero_fill_env_ = env_with_wal_zero_fill(*options_.env);
   db_options_.env = wal_zero_fill_env_.get();
   env_without_options_file_ = store_detail::install_options_file_blocker(db_options_);
   disk_space_ = std::make_unique<DiskSpace>(*options_.env, path(), options_.min_free_disk_mb << 20);
-  background_event_listener_ =
-      std::make_shared<BackgroundEventListener>(std::move(on_background_error), *disk_space_);
+  background_event_listener_ = std::make_shared<BackgroundEventListener>(
+      std::move(on_background_error), std::move(on_damage), *disk_space_);
   db_options_.listeners.push_back(background_event_listener_);
   if (options_.is_read_only) db_options_.sst_file_manager.reset();  // prevents file deletions
   if (Result<void> checked = check_existing_data(); !checked) return checked;
