@@ -31,7 +31,7 @@ namespace seshat {
   unsigned size = 0;
   if (EVP_Digest(bytes.data(), bytes.size(), hash.data(), &size, algorithm, nullptr) != 1) {
     std::fputs("seshat: OpenSSL can't compute SHA-1 or SHA-256; check openssl.cnf\n", stderr);
-    std::abort();
+    std::_Exit(EXIT_FAILURE);
   }
   return {hash.begin(), hash.begin() + size};
 }
