@@ -191,8 +191,7 @@ LAZY_GC    := $(if $(CLANG)$(LIMITED),,$(if $(AMPLE),--param ggc-min-heapsize=15
 objects  = $(patsubst %,$(B)/%.o,$(basename $(1)))
 PROTO_HDR := $(GEN)/seshat/format/proto.hpp
 RAFT_PAGE := $(GEN)/seshat/add_ons/http/page
-RAFT_TYPES := $(GEN)/raft_types.inc
-GEN_HDRS := $(PROTO_HDR) $(RAFT_TYPES) $(RAFT_PAGE).hpp $(OWN_LUA)
+GEN_HDRS := $(PROTO_HDR) $(RAFT_PAGE).hpp $(OWN_LUA)
 MAIN_O  := $(call objects,$(CATCH_MAIN))
 UNITS_O    := $(call objects,$(UNITS))
 SESHAT_O   := $(UNITS_O) $(call objects,$(ALL_ADD_ONS))  # for test programs
@@ -292,7 +291,7 @@ $(B)/%.o: %.cpp $(B)/flags | $(GEN_HDRS)
 	$(object)
 # src/units/ compiles the parts of a node, each once and in parallel. Test programs link these objects, so they compile
 # only what they test themselves.
-SEPARATE := -DSESHAT_SEPARATE_UNITS -DSESHAT_EXTRACTED_RAFT_TYPES
+SEPARATE := -DSESHAT_SEPARATE_UNITS
 TESTS_O  := $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY) $(UNIT_SRCS))
 SIM_O    := $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER))
 BUDGET_O := $(call objects,$(BUDGET_SRCS))
@@ -339,10 +338,6 @@ update = { mkdir -p $(@D); new=$@.$$$$; cat > $$new; if cmp -s $$new $@; then rm
 
 $(GEN)/unity/%.cpp: FORCE
 	@printf '#include "%s"\n' $(TESTS_$*:tests/%=%) | $(update)
-
-# See docs/architecture.md, "The build".
-$(RAFT_TYPES): include/seshat/raft.hpp
-	@{ echo '#line 1 "$<"'; sed 's/.*SESHAT_RAFT_HPP//; /^#endif.*SESHAT_RAFT_TYPES/q' $<; echo '}'; } | $(update)
 
 $(PROTO_HDR): proto/seshat.proto proto/seshat.options scripts/build-proto
 	@mkdir -p $(@D)

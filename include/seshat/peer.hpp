@@ -68,7 +68,6 @@
 #include "seshat/base/thread_pool.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/config/open_file_budget.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/call.hpp"
@@ -79,6 +78,7 @@
 #include "seshat/peer/network.hpp"
 #include "seshat/peer/snapshot_sender.hpp"
 #include "seshat/peer/stream.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

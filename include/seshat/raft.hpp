@@ -79,9 +79,6 @@
 
 namespace seshat::raft {
 
-#ifndef SESHAT_RAFT_TYPES  // Seshat's build also uses these types as a separate header
-#define SESHAT_RAFT_TYPES
-
 // ---- The paper's numbers, as types that cannot be mixed up --------------------------------------
 
 // A 64-bit number. Numbers with different tags are different types.
@@ -451,8 +448,6 @@ struct PeerStatus {
 inline void require(bool condition, const char* what) {
   if (!condition) broken_invariant(what);
 }
-
-#endif  // SESHAT_RAFT_TYPES
 
 // ---- The in-memory part of the log --------------------------------------------------------------
 

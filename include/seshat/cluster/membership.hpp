@@ -38,9 +38,9 @@
 #include "seshat/cluster/topology.hpp"
 #include "seshat/config/address.hpp"
 #include "seshat/format/add_on_list.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -18,8 +18,8 @@
 #include <cstdint>
 #include <vector>
 
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

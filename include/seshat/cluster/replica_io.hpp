@@ -14,8 +14,8 @@
 #include <vector>
 
 #include "seshat/cluster/raft_events.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

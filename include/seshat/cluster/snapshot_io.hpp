@@ -15,9 +15,9 @@
 #include <string>
 
 #include "seshat/base/result.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

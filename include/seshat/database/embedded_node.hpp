@@ -27,7 +27,7 @@
 #include "seshat/base/thread.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/database.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server.hpp"
 

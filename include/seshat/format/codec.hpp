@@ -39,9 +39,9 @@
 #include "seshat/format/add_on_list.hpp"
 #include "seshat/format/fields.hpp"
 #include "seshat/format/protobuf.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::codec {
 

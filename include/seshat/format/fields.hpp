@@ -33,8 +33,8 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/wire.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::codec {
 

@@ -21,7 +21,7 @@
 #include "seshat/format/cluster_version.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/format/key_set.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {

@@ -28,8 +28,8 @@
 
 #include "seshat/base/glob.hpp"
 #include "seshat/config/key_event_classes.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -33,7 +33,6 @@
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/collections/string.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
@@ -41,6 +40,7 @@
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/values.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {

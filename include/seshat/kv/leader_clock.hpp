@@ -18,7 +18,7 @@
 #include <utility>
 
 #include "seshat/base/clock.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

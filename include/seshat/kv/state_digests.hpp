@@ -23,8 +23,8 @@
 #include <vector>
 
 #include "seshat/base/hash.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

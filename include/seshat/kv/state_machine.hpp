@@ -34,7 +34,6 @@
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/old_entries.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
@@ -49,6 +48,7 @@
 #include "seshat/kv/state_digests.hpp"
 #include "seshat/kv/transaction.hpp"
 #include "seshat/kv/users.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {

@@ -25,9 +25,9 @@
 #include <vector>
 
 #include "seshat/base/text.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/keyspace.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {

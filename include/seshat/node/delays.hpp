@@ -16,8 +16,8 @@
 #include <variant>
 
 #include "seshat/base/histogram.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -20,10 +20,10 @@
 #include "seshat/base/clock.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/kv/leader_clock.hpp"
 #include "seshat/peer/network.hpp"
 #include "seshat/peer/own_name.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/storage.hpp"
 
 namespace seshat {

@@ -17,7 +17,7 @@
 
 #include "seshat/base/histogram.hpp"
 #include "seshat/cluster/topology.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/stats.hpp"
 
 namespace seshat {

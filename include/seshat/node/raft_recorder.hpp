@@ -36,8 +36,8 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/raft_events.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -25,9 +25,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
 #include "seshat/format/fields.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::codec {
 

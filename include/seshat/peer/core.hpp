@@ -37,7 +37,6 @@
 #include "seshat/base/thread_pool.hpp"
 #include "seshat/base/timeouts.hpp"
 #include "seshat/config/peer_security.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/address_book.hpp"
@@ -45,6 +44,7 @@
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
 

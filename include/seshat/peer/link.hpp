@@ -41,11 +41,11 @@
 #include "seshat/base/timeouts.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/config/peer_security.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/entry_queue.hpp"
 #include "seshat/peer/send_window.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
 

@@ -29,7 +29,6 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/peer/call.hpp"
 #include "seshat/peer/credentials.hpp"
@@ -40,6 +39,7 @@
 #include "seshat/peer/reactor.hpp"
 #include "seshat/peer/snapshot_receiver.hpp"
 #include "seshat/peer/stream.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::peer_detail {
 

@@ -29,7 +29,7 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/base/mailbox.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/server/socket_watch.hpp"
 
 namespace seshat {

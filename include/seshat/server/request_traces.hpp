@@ -29,9 +29,9 @@
 
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/raft_events.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/node/raft_recorder.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat {
 

@@ -33,9 +33,9 @@
 #include <vector>
 
 #include "seshat/base/hash.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat {

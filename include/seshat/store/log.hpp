@@ -43,7 +43,7 @@
 
 #include "seshat/base/result.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/compaction/filters.hpp"
 
 namespace seshat::store_detail {

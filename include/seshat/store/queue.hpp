@@ -25,8 +25,8 @@
 #include <vector>
 
 #include "seshat/base/wakeup.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
 

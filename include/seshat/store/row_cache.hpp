@@ -35,7 +35,7 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/row_table.hpp"
 
 namespace seshat {

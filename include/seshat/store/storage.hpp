@@ -22,8 +22,8 @@
 #include "seshat/cluster/snapshot_io.hpp"
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/config/keys.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/stats.hpp"
 
 namespace seshat {

@@ -38,8 +38,8 @@
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/thread_pool.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"

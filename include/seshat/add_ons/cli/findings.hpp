@@ -26,9 +26,9 @@
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/copies.hpp"
 #include "seshat/config/keys.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/releases.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/store/stopped_node.hpp"
 
 namespace seshat::cli {

@@ -17,8 +17,8 @@
 #include "seshat/add_on.hpp"
 #include "seshat/add_ons/sql/wal_log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::sql {
 

@@ -15,7 +15,7 @@
 #include <vector>
 
 #include "seshat/base/result.hpp"
-#include "seshat/format/raft_types.hpp"
+#include "seshat/raft.hpp"
 
 namespace seshat::sql {
 

@@ -21,12 +21,12 @@
 
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/format/codec.hpp"
-#include "seshat/format/raft_types.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/replicated_store.hpp"
 #include "seshat/kv/transaction.hpp"
+#include "seshat/raft.hpp"
 #include "seshat/resp.hpp"
 #include "seshat/server/blocked_clients.hpp"
 #include "seshat/server/requests.hpp"
