@@ -194,7 +194,8 @@ def test_a_single_node_reports_damage_and_serves_its_other_keys(start_cluster, r
 def test_a_single_node_goes_on_after_rocksdb_has_met_damage_in_its_log(start_cluster):
     node, values = stopped_with_files(start_cluster(1))
     lead(node.start())
-    ask(node.port, "SET", "large", "x" * 9_000_000)  # so that a start does not load the entries before it
+    for _ in range(150):  # so that a start does not load the entries before these
+        assert ask(node.port, "SET", "large", "x" * 60_000) == ("+", b"OK")
     ask(node.port, "SESHAT.COMPACT")
     assert node.stop(signal.SIGTERM) == 0
     flip_a_bit(node, values["k150"], in_log=True)

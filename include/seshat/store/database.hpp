@@ -85,7 +85,7 @@ class StoreDatabase {
 
   // A callback for errors in RocksDB's background threads (flush, compaction).
   using BackgroundErrorCallback = std::function<void(const std::string&)>;
-  // A callback for damage that one of RocksDB's own compactions has met. The database stays writable.
+  // A callback for damage that an optional compaction of RocksDB has met. The database stays writable.
   using DamageCallback = std::function<void(GroupId, const rocksdb::Status&)>;
 
   // `on_read_retry` is called when the disk has failed a read, which is then repeated.
@@ -237,9 +237,11 @@ class StoreDatabase {
                                            {"blob_garbage_collection_age_cutoff",
                                             std::to_string(step.moved_blob_file_fraction)}});
     }
+    is_in_compaction_step_ = true;
     if (status.ok())
       status =
           db_->CompactFiles(options, &column_family, step.input_table_names, step.output_level);
+    is_in_compaction_step_ = false;
     if (step.moved_blob_file_fraction != 0)
       set_options(column_family, {{"enable_blob_garbage_collection", "false"}})
           .PermitUncheckedError();
@@ -294,7 +296,9 @@ class StoreDatabase {
           on_damage_(std::move(on_damage)),
           disk_space_(disk_space) {}
     void OnBackgroundError(rocksdb::BackgroundErrorReason reason, rocksdb::Status* error) override {
-      if (reason == rocksdb::BackgroundErrorReason::kCompaction && is_damage(*error)) {
+      // If any other compaction kept failing, RocksDB would stop all writes. So the node must end.
+      if (reason == rocksdb::BackgroundErrorReason::kCompaction &&
+          (is_in_compaction_step_ || is_compaction_optional_) && is_damage(*error)) {
         *error = rocksdb::Status::OK();
         return;
       }
@@ -308,12 +312,15 @@ class StoreDatabase {
       *auto_recovery = false;
     }
     // Lowers the priority of the compacting thread, because no client waits for a compaction.
-    void OnCompactionBegin(rocksdb::DB*, const rocksdb::CompactionJobInfo&) override {
+    void OnCompactionBegin(rocksdb::DB*, const rocksdb::CompactionJobInfo& job) override {
       lower_thread_priority();
+      // RocksDB rewrites its oldest tables when a read has released its snapshot.
+      is_compaction_optional_ =
+          job.compaction_reason == rocksdb::CompactionReason::kBottommostFiles;
     }
     void OnCompactionCompleted(rocksdb::DB*, const rocksdb::CompactionJobInfo& job) override {
       ++compaction_count_;
-      if (!on_damage_ || !is_damage(job.status)) return;
+      if (!on_damage_ || !is_compaction_optional_ || !is_damage(job.status)) return;
       GroupId group = kSystemGroup;  // RocksDB compacts only its rows, and the logs
       for (GroupId id; id.value < kMaxGroups; ++id.value)
         if (job.cf_name == store_detail::log_column_family_name(id)) group = id;
@@ -443,6 +450,9 @@ class StoreDatabase {
                  "). The disk has lost synced data, which may include votes " +
                  "and log entries of this node. " + node_rebuild_instructions(path())};
   }
+
+  static inline thread_local bool is_in_compaction_step_ = false;
+  static inline thread_local bool is_compaction_optional_ = false;
 
   std::unique_ptr<rocksdb::Env> real_disk_env_;  // null if a test supplies its own Env
   StoreOptions options_;
