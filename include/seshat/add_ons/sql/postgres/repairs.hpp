@@ -46,8 +46,7 @@ inline constexpr std::array<std::string_view, 4> kDatabasesForRepair = {"templat
 // CREATE DATABASE fails harmlessly if the database exists.
 [[nodiscard]] inline std::string regain_access_script(const std::string& database) {
   return "SET synchronous_commit = local; SET default_transaction_read_only = off; SET search_path "
-         "= pg_catalog; "
-         "SET statement_timeout = 0; SET exit_on_error = off;\n\n" +
+         "= pg_catalog; SET statement_timeout = 0; SET exit_on_error = off;\n\n" +
          std::string(kRegainAccessSql) + "\n\nCREATE DATABASE postgres TEMPLATE " + database +
          ";\n\n";
 }
@@ -81,8 +80,7 @@ inline constexpr std::string_view kRepairStatementsQuery = R"sql(
                     "IN ('seshat_keys', 'seshat_owner') AND oid IN (SELECT id FROM " +
                     std::string(kCreatorsQuery) +
                     " AS c WHERE creator < id AND is_unchanged) RETURNING 'a user had made a role "
-                    "of Seshat; it is "
-                    "now ' || rolname");
+                    "of Seshat; it is now ' || rolname");
   if (!changes) return changes.error();
   for (const Connection::Row& change : *changes) report(change.at(0));
   const auto statements = primary.query(kRepairStatementsQuery);

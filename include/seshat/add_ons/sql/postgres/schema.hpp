@@ -64,7 +64,7 @@ inline constexpr std::string_view kInstallSchemaSql = R"sql(DO $$
 DECLARE each record; own oid[] := current_setting('seshat.objects');
 BEGIN
   IF EXISTS (SELECT FROM pg_extension JOIN pg_authid r ON r.oid = extowner WHERE extname = 'plpgsql' AND NOT rolsuper) THEN
-    RAISE 'the extension plpgsql belongs to a user: drop it';
+    RAISE 'the extension plpgsql belongs to a user: drop it, or if you trust that user, make it a superuser and restart the node';
   END IF;
   WITH taken AS (UPDATE pg_extension SET extowner = 10 WHERE extname = 'plpgsql' AND extowner <> 10 RETURNING oid)  -- its owner may lose SUPERUSER
     DELETE FROM pg_shdepend USING taken, pg_database d WHERE objid = taken.oid AND dbid = d.oid AND datname = current_database();
@@ -183,6 +183,7 @@ DECLARE each record; own oid[] := current_setting('seshat.objects'); outbox regc
   functions oid[] := ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = 'seshat'::regnamespace AND xmin = pg_current_xact_id()::xid);
   relations regclass[] := '{seshat.outbox_ids,seshat.outbox,seshat.commits,information_schema.seshat_outbox,information_schema.seshat_commits}';
 BEGIN
+  IF EXISTS (SELECT FROM pg_class WHERE oid = ANY (relations[4:5]) AND oid <> ALL (own) AND relowner <> 10) THEN RAISE 'a user has just made a table of Seshat'; END IF;
   IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn') THEN
     CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON information_schema.seshat_outbox INITIALLY DEFERRED
       FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
@@ -251,8 +252,10 @@ inline constexpr std::string_view kDescribeSchemaQuery =
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";
 
-// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox".
+// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox", or a dump's grant on the schema.
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
+  for (const char* words : {" ON SCHEMA seshat ", " ON TABLE information_schema.seshat_"})
+    if (text.find(words) != text.npos) return true;
   for (std::size_t dot = text.find('.', 6); dot != text.npos; dot = text.find('.', dot + 1)) {
     const std::size_t end = dot > 6 && text[dot - 1] == '"' ? dot - 1 : dot;
     if (!equals_ignoring_case(text.substr(end - 6, 6), "seshat")) continue;
@@ -279,7 +282,7 @@ inline constexpr std::string_view kAdjustPrivilegesSql =
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
     UPDATE pg_class SET relowner = 10 WHERE relowner = 'seshat_owner'::regrole AND relkind IN ('i', 't');
-    UPDATE pg_type SET typowner = 10 WHERE typowner = 'seshat_owner'::regrole;
+    UPDATE pg_type SET typowner = 10 WHERE oid IN (SELECT oid FROM pg_type WHERE typowner = 'seshat_owner'::regrole FOR UPDATE SKIP LOCKED);
     UPDATE pg_shdepend SET deptype = 'a' WHERE objid = t AND deptype = 'o' AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database());
   END LOOP;
   FOR id IN SELECT oid FROM pg_proc

@@ -407,8 +407,7 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
   if (std::exchange(needs_repair_, false) && target_state_ == LifecycleState::kPrimary) {
     logger_.warn(
         "restarts PostgreSQL in single-user mode, and repairs the role seshat_admin and the "
-        "database "
-        "postgres if they are damaged");
+        "database postgres if they are damaged");
     untried_repair_databases_.assign(kDatabasesForRepair.rbegin(), kDatabasesForRepair.rend());
   }
   spawn();

@@ -48,7 +48,7 @@ class Administrator {
   [[nodiscard]] Result<void> apply_if_new(postgres::Connection& primary) {
     const auto row = primary.query_row(
         R"sql(SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'),
-        to_regclass('information_schema.seshat_facts') IS NULL AND shobj_description(10, 'pg_authid') = 'has applied sql.admin_password'
+        NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) AND shobj_description(10, 'pg_authid') = 'has applied sql.admin_password'
       FROM pg_control_system(); COMMENT ON ROLE seshat_admin IS 'has applied sql.admin_password')sql",
         3);
     if (!row) return row.error();
