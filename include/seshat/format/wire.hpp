@@ -47,7 +47,7 @@ enum class Type : std::uint8_t { kVarint = 0, kFixed64 = 1, kBytes = 2, kFixed32
 class SizeCounter {
  public:
   // Adds the encoded size of an integer field. The value 0 is not encoded.
-  void number(std::uint32_t field_number, std::uint64_t value) {
+  [[gnu::always_inline]] void number(std::uint32_t field_number, std::uint64_t value) {
     if (value == 0) return;
     size_bytes_ +=
         varint_size_bytes(make_tag(field_number, Type::kVarint)) + varint_size_bytes(value);
@@ -120,7 +120,8 @@ class Writer {
   void flush();
 
  private:
-  void write_tag_and_varint(std::uint32_t tag, std::uint64_t number) {
+  // Where it is inlined, the tag is a constant.
+  [[gnu::always_inline]] void write_tag_and_varint(std::uint32_t tag, std::uint64_t number) {
     if (buffered_bytes_ + 2 * kMaxVarintSizeBytes > kBufferSizeBytes) flush();
     const char* end = write_varint(write_varint(buffer_.data() + buffered_bytes_, tag), number);
     buffered_bytes_ = static_cast<std::size_t>(end - buffer_.data());
