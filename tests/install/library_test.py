@@ -200,4 +200,4 @@ def test_library_keeps_to_its_namespace(prefix):
 
 
 def test_each_example_is_tested():
-    assert {path.stem for path in EXAMPLES.glob("*.cpp")} == set(PRINTS)
+    assert {path.stem for path in EXAMPLES.glob("*.cpp")} == {*PRINTS, "small_server", "throttle"}  # tests/add_ons runs these two
