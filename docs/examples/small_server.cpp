@@ -1,4 +1,4 @@
-// Seshat's core without any add-on: a replicated store of strings, with GET, SET, DEL, EXISTS and PING.
+// Seshat's core without any add-on: a replicated store of strings, with GET, SET, DEL, EXISTS, PING and more.
 //
 //   make example/small_server
 //   build/release/examples/small_server --config seshat.toml
@@ -23,6 +23,7 @@ int main(int argc, char** argv) {
   for (const seshat::ConfigDiagnostic& problem : loaded.problems)
     std::cerr << problem.text() << '\n';
   if (!loaded.problems.empty()) return 2;
+  if (loaded.action == seshat::ConfigLoadResult::Action::kCheckConfig) return 0;
   if (loaded.action != seshat::ConfigLoadResult::Action::kRun) {
     std::cout << seshat::help_text(argv[0]);
     return 0;

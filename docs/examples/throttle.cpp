@@ -106,6 +106,7 @@ int main(int argc, char** argv) {
   for (const seshat::ConfigDiagnostic& problem : loaded.problems)
     std::cerr << problem.text() << '\n';
   if (!loaded.problems.empty()) return 2;
+  if (loaded.action == seshat::ConfigLoadResult::Action::kCheckConfig) return 0;
   if (loaded.action != seshat::ConfigLoadResult::Action::kRun) {
     std::cout << seshat::help_text(argv[0]);
     return 0;

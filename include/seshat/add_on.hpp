@@ -22,6 +22,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "seshat/base/result.hpp"
@@ -96,20 +97,28 @@ inline Registry& registry() {
   static Registry registry;
   return registry;
 }
+inline auto identity(const AddOn& add_on) {
+  return std::pair(add_on.key_commands.empty() ? nullptr : add_on.key_commands[0].data(),
+                   add_on.open_on_server);
+}
 
 }  // namespace add_on_detail
 
-// Adds features to all servers of this process, and skips names that it already has. Call it before
-// you load settings. A new add-on after that ends the process.
+// Adds features to all servers of this process, and skips those that it already has. Call it before
+// you load settings. A new add-on after that ends the process, and so does a bad name.
 inline void install_add_ons(const std::vector<AddOn>& add_ons) {
   auto& [mutex, installed, is_in_use] = add_on_detail::registry();
   const std::lock_guard lock(mutex);
   for (const AddOn& add_on : add_ons) {
-    if (std::ranges::count(installed, add_on.name, &AddOn::name) != 0) continue;
-    if (is_in_use || add_on.name.empty() || add_on.name.find(' ') != std::string_view::npos) {
+    const auto twin = std::ranges::find(installed, add_on.name, &AddOn::name);
+    if (twin != installed.end() &&
+        add_on_detail::identity(*twin) == add_on_detail::identity(add_on))
+      continue;
+    if (is_in_use || twin != installed.end() || add_on.name.empty() ||
+        add_on.name.find(' ') != std::string_view::npos) {
       std::fprintf(
           stderr, "seshat: can't install the add-on '%s': %s\n", std::string(add_on.name).c_str(),
-          is_in_use ? "call install_add_ons() first in main()" : "its name must be a word");
+          is_in_use ? "call install_add_ons() first in main()" : "its name must be an unused word");
       std::abort();
     }
     installed.push_back(add_on);

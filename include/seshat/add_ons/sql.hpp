@@ -37,8 +37,7 @@ class SqlOnServer final : public ServerAddOn, public sql::MetricsSource {
       if (std::filesystem::exists(server_.config.node.data_dir + "/sql", ignored_error))
         server_.logger.warn(
             "the data directory has an SQL database, but sql.enabled is not set; if no node has "
-            "that "
-            "setting, backups leave the database out");
+            "that setting, backups leave the database out");
       return {};
     }
     bridge_.emplace(server_.server, server_.node->store(), server_.clients->limits(),

@@ -673,8 +673,9 @@ inline CommandIndex::CommandIndex(const std::vector<CommandTable>& tables, Clust
     command.subcommands = filtered_subcommands_.back();
   }
   std::ranges::sort(commands_, {}, &Command::name);
-  raft::require(std::ranges::adjacent_find(commands_, {}, &Command::name) == commands_.end(),
-                "two commands have the same name");
+  if (auto twin = std::ranges::adjacent_find(commands_, {}, &Command::name);
+      twin != commands_.end())
+    raft::broken_invariant(("two commands have the name " + std::string(twin->name)).c_str());
   raft::require(commands_.size() * 2 < kBucketCount,
                 "there are too many commands for CommandIndex");
   for (std::size_t i = 0; i < commands_.size(); ++i) {

@@ -52,6 +52,27 @@ class ServerAddOn : public AddOnPart {
   [[nodiscard]] virtual bool poll_shutdown_preparation() { return true; }
 };
 
+// Returns a mistake in the tables of `add_on` that would bypass ACLs or stop replicas, or "".
+[[nodiscard]] inline std::string find_mistake(const AddOn& add_on) {
+  const CommandIndex local_commands(add_on.local_commands);
+  for (const Command& command : local_commands.all_commands()) {
+    if (command.accesses_keys()) return std::string(command.name) + " belongs in key_commands";
+  }
+  const CommandIndex key_commands(add_on.key_commands);
+  for (const Command& command : key_commands.all_commands()) {
+    if (!command.accesses_keys() || command.has_flag(kScripting)) continue;
+    if (command.is_write() && !command.has_flag(kWrite))
+      return std::string(command.name) + " needs the flag kWrite";
+    if (command.access_scope == AccessScope::kKeys && command.keys.key_spec_flags.empty())
+      return std::string(command.name) + " needs .keys, such as {1, 1, 1, \"RW update\"}";
+  }
+  for (const config::SettingDefinition& setting : add_on.settings) {
+    if (config::find_setting(setting.path)->get != setting.get)
+      return "another setting has the name " + std::string(setting.path);
+  }
+  return {};
+}
+
 // The usual AddOn::open_on_server.
 template <class Part>
 [[nodiscard]] std::unique_ptr<ServerAddOn> make_part(ServerParts& server) {

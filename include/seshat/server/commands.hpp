@@ -39,18 +39,11 @@ namespace server_detail {
 template <class = void>
 [[nodiscard]] const CommandIndex& command_index() {
   static const CommandIndex kIndex([] {
-    std::vector<CommandTable> tables = {kv::commands(),
-                                        acl_commands::kCommands,
-                                        admin_commands::kCommands,
-                                        client_commands::kCommands,
-                                        cluster_commands::kCommands,
-                                        command_docs::kCommands,
-                                        connection_commands::kCommands,
-                                        info_commands::kCommands,
-                                        operator_commands::kCommands,
-                                        pubsub_commands::kCommands,
-                                        replication::kCommands,
-                                        sentinel_commands::kCommands};
+    std::vector<CommandTable> tables(
+        {kv::commands(), acl_commands::kCommands, admin_commands::kCommands,
+         client_commands::kCommands, cluster_commands::kCommands, command_docs::kCommands,
+         connection_commands::kCommands, info_commands::kCommands, operator_commands::kCommands,
+         pubsub_commands::kCommands, replication::kCommands, sentinel_commands::kCommands});
     for (const AddOn& add_on : installed_add_ons())
       tables.insert(tables.end(), add_on.local_commands.begin(), add_on.local_commands.end());
     return tables;

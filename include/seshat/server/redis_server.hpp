@@ -409,6 +409,8 @@ inline Result<void> RedisServer::bind_client_ports() {
 
 inline Result<void> RedisServer::open_add_ons() {
   for (const AddOn& add_on : installed_add_ons()) {
+    if (const std::string mistake = find_mistake(add_on); !mistake.empty())
+      return Error{"the add-on " + std::string(add_on.name) + " has a mistake: " + mistake};
     auto part = add_on.open_on_server != nullptr ? add_on.open_on_server(parts_) : nullptr;
     if (!part) continue;
     add_on_parts.push_back(part.get());

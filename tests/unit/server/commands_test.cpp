@@ -16,6 +16,7 @@
 
 #include "seshat/kv/script_calls.hpp"
 #include "seshat/resp.hpp"
+#include "seshat/server/add_on.hpp"
 #include "support/catch.hpp"
 #include "support/fixed_server.hpp"
 #include "support/words.hpp"
@@ -87,6 +88,20 @@ constexpr std::string_view kNode2 = "7365736861742d6e6f64652d0000000000000002";
 }  // namespace
 
 // ---- The table ----------------------------------------------------------------------------------
+
+TEST_CASE("mistakes in an add-on that would bypass ACLs or stop replicas are found", "[commands]") {
+  for (const AddOn& add_on : installed_add_ons()) CHECK(find_mistake(add_on).empty());
+  std::array table = {*kv::find(std::array<std::string_view, 1>{"incr"})};
+  CHECK(find_mistake({.name = "a", .key_commands = {table}}).empty());
+  CHECK(find_mistake({.name = "a", .local_commands = {table}}) == "incr belongs in key_commands");
+  table[0].keys = {};
+  CHECK(find_mistake({.name = "a", .key_commands = {table}}).starts_with("incr needs .keys"));
+  table[0].flags = 0;
+  CHECK(find_mistake({.name = "a", .key_commands = {table}}) == "incr needs the flag kWrite");
+  std::array settings = {*config::find_setting("raft.lease_ms")};
+  settings[0].path = "raft.vote_withhold_ms";
+  CHECK(find_mistake({.name = "a", .settings = settings}).starts_with("another setting has"));
+}
 
 TEST_CASE("commands and subcommands are sorted by name, and named once", "[commands]") {
   const auto by_name = [](const Command& a, const Command& b) { return a.name < b.name; };

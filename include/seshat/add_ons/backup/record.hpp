@@ -178,7 +178,6 @@ inline constexpr std::size_t kMaxRecordSizeBytes = std::size_t{1} << 30;
 
 enum class ParseStatus : std::uint8_t { kRecord, kIncomplete, kDamaged, kUnknownType };
 
-// Appends `bytes`, prefixed with their size as a varint.
 // The value of a record of type kSparseString. It is stored as the size, and then for each piece
 // its offset and its size-prefixed bytes. Numbers are varints. All bytes outside the pieces are
 // zero.

@@ -25,9 +25,8 @@ inline constexpr std::string_view kLuaUnavailableError =
 
 inline constexpr const char* kScriptAddressSpaceError =
     "scripts need 1.5 GB of address space, and 0.25 GB more for each of many shards, but the "
-    "system refuses it: raise the limit of this "
-    "process (`ulimit -v`, or LimitAS= in its systemd unit); if there is none, set "
-    "vm.overcommit_memory to 0";
+    "system refuses it: raise the limit of this process (`ulimit -v`, or LimitAS= in its systemd "
+    "unit); if there is none, set vm.overcommit_memory to 0";
 
 // Reserves address space for the threads that run scripts; see AddOn::reserve_for_threads. A later
 // failure would be fatal, because the node can't skip a script in the Raft log.

@@ -5,6 +5,7 @@
 #ifndef SESHAT_ADD_ONS_SQL_METRICS_HPP
 #define SESHAT_ADD_ONS_SQL_METRICS_HPP
 
+#include <array>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -51,44 +52,42 @@ class MetricsSource {
 };
 
 inline void append_metrics(const Metrics& sql, std::vector<Metric>& out) {
-  out.push_back({"seshat_sql_serving", "gauge", "1 if SQL clients of this node reach a primary",
-                 sql.not_serving_reason.empty() ? 1U : 0U});
-  out.push_back({"seshat_sql_is_primary", "gauge", "1 if this node's PostgreSQL is the primary",
-                 sql.is_primary ? 1U : 0U});
-  out.push_back({"seshat_sql_primary_node", "gauge", "The id of the node with the primary; 0: none",
-                 sql.primary_node_id});
-  out.push_back({"seshat_sql_commits_wait", "gauge",
-                 "1 if commits wait here until a majority has a copy",
-                 sql.are_commits_blocked ? 1U : 0U});
-  out.push_back({"seshat_sql_archive_fails", "gauge", "1 if this node can't archive WAL",
-                 sql.is_archiving_failing ? 1U : 0U});
-  out.push_back({"seshat_sql_archive_lag_seconds", "gauge",
-                 "How long committed WAL has waited for this node's archive",
-                 sql.archive_lag_secs});
-  out.push_back({"seshat_sql_archive_gaps_total", "counter",
-                 "Gaps that this node has left in its archive", sql.archive_gap_count});
-  out.push_back({"seshat_sql_has_copy", "gauge", "1 if this node has a copy of the database",
-                 sql.has_database_copy ? 1U : 0U});
-  out.push_back({"seshat_sql_copies", "gauge", "Nodes that report a copy of the database",
-                 sql.database_copy_count});
-  out.push_back(
-      {"seshat_sql_wal_bytes_total", "counter", "The end of the committed WAL", sql.wal_end_lsn});
-  out.push_back({"seshat_sql_kept_wal_bytes", "gauge", "WAL that some node still needs",
-                 sql.retained_wal_bytes});
-  out.push_back({"seshat_sql_replay_lag_bytes", "gauge",
-                 "Committed WAL that this replica has not replayed", sql.replay_lag_bytes});
-  out.push_back({"seshat_sql_connections", "gauge", "Connected SQL clients", sql.connection_count});
-  out.push_back({"seshat_sql_failures_total", "counter",
-                 "Failures of PostgreSQL, and of attempts to get a copy",
-                 sql.postgres_failure_count});
-  out.push_back({"seshat_sql_outbox_waiting", "gauge",
-                 "Transactions whose commands of at_commit have not run",
-                 sql.outbox_pending_transaction_count});
-  out.push_back({"seshat_sql_outbox_executed_total", "counter",
-                 "Commands of at_commit that were executed", sql.outbox_executed_command_count});
-  out.push_back({"seshat_sql_outbox_failed_total", "counter",
-                 "Commands of at_commit that ended with an error",
-                 sql.outbox_failed_command_count});
+  const auto metrics = std::to_array<Metric>({
+      {"seshat_sql_serving", "gauge", "1 if SQL clients of this node reach a primary",
+       sql.not_serving_reason.empty() ? 1U : 0U},
+      {"seshat_sql_is_primary", "gauge", "1 if this node's PostgreSQL is the primary",
+       sql.is_primary ? 1U : 0U},
+      {"seshat_sql_primary_node", "gauge", "The id of the node with the primary; 0: none",
+       sql.primary_node_id},
+      {"seshat_sql_commits_wait", "gauge", "1 if commits wait here until a majority has a copy",
+       sql.are_commits_blocked ? 1U : 0U},
+      {"seshat_sql_archive_fails", "gauge", "1 if this node can't archive WAL",
+       sql.is_archiving_failing ? 1U : 0U},
+      {"seshat_sql_archive_lag_seconds", "gauge",
+       "How long committed WAL has waited for this node's archive", sql.archive_lag_secs},
+      {"seshat_sql_archive_gaps_total", "counter", "Gaps that this node has left in its archive",
+       sql.archive_gap_count},
+      {"seshat_sql_has_copy", "gauge", "1 if this node has a copy of the database",
+       sql.has_database_copy ? 1U : 0U},
+      {"seshat_sql_copies", "gauge", "Nodes that report a copy of the database",
+       sql.database_copy_count},
+      {"seshat_sql_wal_bytes_total", "counter", "The end of the committed WAL", sql.wal_end_lsn},
+      {"seshat_sql_kept_wal_bytes", "gauge", "WAL that some node still needs",
+       sql.retained_wal_bytes},
+      {"seshat_sql_replay_lag_bytes", "gauge", "Committed WAL that this replica has not replayed",
+       sql.replay_lag_bytes},
+      {"seshat_sql_connections", "gauge", "Connected SQL clients", sql.connection_count},
+      {"seshat_sql_failures_total", "counter",
+       "Failures of PostgreSQL, and of attempts to get a copy", sql.postgres_failure_count},
+      {"seshat_sql_outbox_waiting", "gauge",
+       "Transactions whose commands of at_commit have not run",
+       sql.outbox_pending_transaction_count},
+      {"seshat_sql_outbox_executed_total", "counter", "Commands of at_commit that were executed",
+       sql.outbox_executed_command_count},
+      {"seshat_sql_outbox_failed_total", "counter",
+       "Commands of at_commit that ended with an error", sql.outbox_failed_command_count},
+  });
+  out.insert(out.end(), metrics.begin(), metrics.end());
 }
 
 }  // namespace seshat::sql

@@ -288,8 +288,7 @@ class SqlRedisBridge final : public sql::RedisBridge {
 
   Server& server_;
   ReplicatedStore& store_;
-  // Guards the members down to disabled_add_ons_. The event loop writes
-  // them, and other threads read them.
+  // Guards the members down to disabled_add_ons_. The event loop writes them, and other threads read them.
   mutable std::mutex mutex_;
   RoutingTable routing_table_ = store_.routing_table();
   // Maps each key to its outbox queue; see make_outbox_routing_table().
