@@ -67,6 +67,8 @@ def test_the_core_refuses_sql(tmp_path):
 
 def test_a_command_a_setting_and_a_metric(start):
     nodes = start(THROTTLE, THROTTLE, THROTTLE, flags=["--throttle.warn_above=0"])
+    for node in nodes:
+        assert eventually(lambda node=node: call(node, "THROTTLE", "other", 99, 60_000) in range(99))
     assert [call(node, "THROTTLE", "k", 2, 60_000) for node in nodes] == [1, 0, -1]
     assert call(nodes[0], "EVAL", IN_SCRIPT, 2, "s", "sum") == 100
     assert call(nodes[0], "CONFIG", "GET", "throttle.warn_above") == ["throttle.warn_above", "0"]
@@ -100,6 +102,19 @@ def test_a_rolling_upgrade_brings_an_add_on(start, tmp_path, old, new, name, com
         assert_refused(joiner, "lacks add-ons that the cluster uses")
     nodes[2].command[0] = new
     await_writer([nodes[2].start()])
+
+
+def test_an_add_on_waits_for_the_last_founder(tmp_path):
+    first, second, third = founders(3, tmp_path, "--client.mode=standalone", program=THROTTLE)
+    with first, second:
+        assert "needs the add-on throttle" in call(await_writer([first, second]), "THROTTLE", "k", 2, 60_000)
+        with third:
+            assert eventually(lambda: call(first, "THROTTLE", "k", 2, 60_000) == 1)
+
+
+def test_the_core_alone_founds_no_cluster_that_release_1_2_could_join(tmp_path):
+    with Node(1, tmp_path, "--cluster.auto_upgrade=false", program=SMALL) as node:
+        assert_refused(node, "lacks add-ons that the cluster uses")
 
 
 def test_a_script_sees_the_same_commands_on_all_nodes(start):

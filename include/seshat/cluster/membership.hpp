@@ -324,16 +324,17 @@ class Membership {
     initial_members_ = std::move(addresses);
     self_.bootstrap_settings_hash = hash_bootstrap_settings(initial_members_, self_.shard_count);
   }
-  // Returns the add-ons that this node shares with the peers that it has met. A cluster that holds
-  // its version gets none that release 1.2 lacks.
+  // Returns the add-ons that this node shares with the peers that it has met. Those that release 1.2
+  // lacks wait for the last founder. That release knows no list, so its version has exactly its own.
   [[nodiscard]] std::string add_ons_of_founders() const {
-    const auto allowed_by = [](const Hello& hello) {
-      return hello.blocks_version_upgrade ? add_on_list::common(hello.add_ons, "") : hello.add_ons;
-    };
-    std::string list = allowed_by(self_);
-    for (const auto& [id, hello] : peer_hellos_)
-      list = add_on_list::common(list, allowed_by(hello));
-    return list;
+    std::string list = self_.add_ons;
+    ClusterVersion version = version_allowed_by(self_);
+    for (const auto& [id, hello] : peer_hellos_) {
+      list = add_on_list::common(list, hello.add_ons);
+      version = std::min(version, version_allowed_by(hello));
+    }
+    if (version == ClusterVersion::kPrevious) return "";
+    return peer_hellos_.size() + 1 < initial_members_.size() ? add_on_list::common(list, "") : list;
   }
   void update_disabled_add_ons() const {
     disabled_add_ons_ = add_on_list::missing_in(add_ons(), self_.add_ons);

@@ -130,7 +130,12 @@ inline void apply_single_database_batch(WriteCall& call) {
 
 // A batch names its commands in its arguments, where the core does not look for them.
 inline std::string_view find_batch_refusal(const ReplicatedStore& store, Args args) {
-  if (!store.disabled_add_ons().empty()) return "ERR an import needs the same add-ons on all nodes";
+  const auto names_disabled_command = [&](std::string_view word) {
+    return word.size() < 100 &&
+           !disabled_command_error({.name = to_lower(word)}, store.disabled_add_ons()).empty();
+  };
+  if (!store.disabled_add_ons().empty() && std::ranges::any_of(args, names_disabled_command))
+    return "ERR the import has a command of an add-on that the cluster has not enabled";
   const bool begins_import = args[3].empty() && !args[4].empty();
   if (!begins_import || !has_pending_key_moves(store.routing_table().shard_map())) return {};
   return "ERR an import can't begin while keys move to other shards; see seshat shards";
