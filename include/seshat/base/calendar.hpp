@@ -5,10 +5,8 @@
 #ifndef SESHAT_BASE_CALENDAR_HPP
 #define SESHAT_BASE_CALENDAR_HPP
 
-#include <array>
 #include <chrono>
 #include <cstdint>
-#include <cstdio>
 #include <ctime>
 #include <optional>
 #include <string>

@@ -29,7 +29,6 @@
 #include <map>
 #include <optional>
 #include <string>
-#include <vector>
 
 #include "seshat/cluster/origin.hpp"
 #include "seshat/cluster/placement.hpp"

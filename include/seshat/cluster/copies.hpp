@@ -30,7 +30,6 @@
 #define SESHAT_CLUSTER_COPIES_HPP
 
 #include <algorithm>
-#include <cstdint>
 #include <functional>
 #include <map>
 #include <optional>

@@ -22,7 +22,6 @@
 #include <optional>
 #include <set>
 #include <utility>
-#include <vector>
 
 #include "seshat/cluster/replica.hpp"
 #include "seshat/config/keys.hpp"

@@ -15,15 +15,12 @@
 #ifndef SESHAT_CLUSTER_ORIGIN_HPP
 #define SESHAT_CLUSTER_ORIGIN_HPP
 
-#include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
 #include <map>
 #include <optional>
 #include <string>
 #include <utility>
-#include <vector>
 
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"

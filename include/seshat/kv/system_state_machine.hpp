@@ -8,7 +8,6 @@
 #ifndef SESHAT_KV_SYSTEM_STATE_MACHINE_HPP
 #define SESHAT_KV_SYSTEM_STATE_MACHINE_HPP
 
-#include <span>
 #include <string>
 #include <string_view>
 #include <vector>

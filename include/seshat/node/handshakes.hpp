@@ -8,7 +8,6 @@
 #ifndef SESHAT_NODE_HANDSHAKES_HPP
 #define SESHAT_NODE_HANDSHAKES_HPP
 
-#include <cstdint>
 #include <functional>
 #include <map>
 #include <optional>

@@ -32,7 +32,6 @@
 #include <string>
 #include <string_view>
 #include <utility>
-#include <vector>
 
 #include "seshat/base/ordered_map.hpp"
 #include "seshat/format/records.hpp"

@@ -20,7 +20,6 @@
 
 #include <chrono>
 #include <map>
-#include <set>
 #include <thread>
 
 #include "seshat/add_ons/cli/backup.hpp"

@@ -19,18 +19,14 @@
 #define SESHAT_ADD_ONS_CLI_IMPORT_HPP
 
 #include <algorithm>
-#include <cstddef>
 #include <cstdint>
 #include <filesystem>
 #include <fstream>
 #include <memory>
-#include <optional>
 #include <ostream>
 #include <string>
-#include <string_view>
 #include <system_error>
 #include <utility>
-#include <vector>
 
 #include "seshat/add_ons/backup/disk_file.hpp"
 #include "seshat/add_ons/backup/record.hpp"

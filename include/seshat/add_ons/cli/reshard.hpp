@@ -8,7 +8,6 @@
 #ifndef SESHAT_ADD_ONS_CLI_RESHARD_HPP
 #define SESHAT_ADD_ONS_CLI_RESHARD_HPP
 
-#include <chrono>
 #include <memory>
 #include <ostream>
 #include <string>

@@ -14,13 +14,9 @@
 #define SESHAT_ADD_ONS_CLI_SQL_BACKUP_HPP
 
 #include <cstdint>
-#include <filesystem>
 #include <memory>
-#include <optional>
 #include <ostream>
 #include <string>
-#include <string_view>
-#include <system_error>
 #include <utility>
 
 #include "seshat/add_ons/backup/file.hpp"

@@ -25,13 +25,11 @@
 #define SESHAT_ADD_ONS_SCRIPT_INTERPRETER_HPP
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <lua.hpp>
 #include <map>
 #include <optional>
-#include <set>
 #include <span>
 #include <string>
 #include <string_view>

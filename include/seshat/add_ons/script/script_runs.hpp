@@ -25,16 +25,11 @@
 #define SESHAT_ADD_ONS_SCRIPT_SCRIPT_RUNS_HPP
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
 #include <cstdint>
-#include <functional>
-#include <map>
 #include <optional>
 #include <string>
 #include <string_view>
-#include <utility>
-#include <vector>
 
 #include "seshat/add_ons/script/lua.hpp"
 #include "seshat/base/hash.hpp"

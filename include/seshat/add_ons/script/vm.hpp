@@ -13,7 +13,6 @@
 #define SESHAT_ADD_ONS_SCRIPT_VM_HPP
 
 #include <algorithm>
-#include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <lua.hpp>

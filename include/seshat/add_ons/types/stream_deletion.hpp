@@ -13,7 +13,6 @@
 #ifndef SESHAT_ADD_ONS_TYPES_STREAM_DELETION_HPP
 #define SESHAT_ADD_ONS_TYPES_STREAM_DELETION_HPP
 
-#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <cstdint>

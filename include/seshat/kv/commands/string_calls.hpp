@@ -16,7 +16,6 @@
 #ifndef SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 #define SESHAT_KV_COMMANDS_STRING_CALLS_HPP
 
-#include <algorithm>
 #include <optional>
 #include <string>
 #include <string_view>

@@ -22,7 +22,6 @@
 #include <cstdint>
 #include <map>
 #include <tuple>
-#include <vector>
 
 #include "seshat/format/records.hpp"
 #include "seshat/raft.hpp"

@@ -10,12 +10,9 @@
 #include <unistd.h>
 #include <algorithm>
 #include <array>
-#include <cstddef>
 #include <cstdint>
 #include <string>
 #include <string_view>
-#include <utility>
-#include <vector>
 
 #include "seshat/base/clock.hpp"
 #include "seshat/kv/command.hpp"

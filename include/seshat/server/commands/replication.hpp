@@ -13,7 +13,6 @@
 #ifndef SESHAT_SERVER_COMMANDS_REPLICATION_HPP
 #define SESHAT_SERVER_COMMANDS_REPLICATION_HPP
 
-#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <cstdint>

@@ -14,8 +14,6 @@
 #include <algorithm>
 #include <cstdint>
 #include <deque>
-#include <map>
-#include <memory>
 #include <optional>
 #include <string>
 #include <utility>
