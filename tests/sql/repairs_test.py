@@ -197,27 +197,29 @@ TRAPS = {
     "trigger": ["CREATE TRIGGER t AFTER DELETE ON {commits} EXECUTE FUNCTION public.trap()", "ALTER TABLE {commits} ENABLE ALWAYS TRIGGER t"],
     "rule": ["CREATE RULE t AS ON DELETE TO {commits} DO ALSO SELECT public.bait()", "ALTER TABLE {commits} ENABLE ALWAYS RULE t"],
     "check": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (public.bait()) NOT VALID"],
+    "statistics": ["CREATE STATISTICS public.t ON (public.bait() OR xid > 0) FROM {commits}"],
     "child": ["CREATE TABLE public.t (CHECK (public.bait())) INHERITS ({outbox})"],
 }
 
 
 @pytest.mark.waits
 def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster):
-    """the node refuses the tables until the administrator has dropped the owner's code"""
+    """the node takes no table from a user, and none with code from seshat_owner, as in 1.2"""
     node = start_cluster(1, WITH_ADMIN).primary()
     shop, admin = node.add_user("shop", "seshat_keys"), {**ADMIN, "dbname": "shop"}
     tables = {name: f"information_schema.seshat_{name}" for name in ("outbox", "commits")}
     node.sql("SELECT seshat.at_commit('SET', 'k', 'v')", **shop)
     for name, statements in TRAPS.items():
-        refusals = node.count("has a foreign trigger")
+        refusals, owner = node.count("a user has had them"), "shop" if name == "trigger" else "seshat_owner"
         functions = [f"CREATE OR REPLACE FUNCTION public.{each} LANGUAGE plpgsql AS $$ BEGIN IF session_user = 'seshat_admin' THEN ALTER ROLE shop SUPERUSER; END IF; RETURN NULL; END $$"
                      for each in ("trap() RETURNS trigger", "bait() RETURNS boolean")]  # fmt: skip
         node.sql("BEGIN", *(f"ALTER TABLE {table} OWNER TO shop" for table in tables.values()), "SET LOCAL ROLE shop", *functions,
-                 *(each.format(**tables) for each in statements), "COMMIT", **admin)  # fmt: skip
+                 *(each.format(**tables) for each in statements), "RESET ROLE", *(f"ALTER TABLE {table} OWNER TO {owner}" for table in tables.values()), "COMMIT", **admin)  # fmt: skip
         node.stop(signal.SIGTERM)
         node.start()
-        require(lambda refusals=refusals: node.count("has a foreign trigger") > refusals, f"the node refuses the {name}", 30)
-        require(lambda: node.try_sql("DROP FUNCTION public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", "SELECT 1", **admin), "the trap is dropped")
+        require(lambda refusals=refusals: node.count("a user has had them") > refusals, f"the node refuses the {name}", 30)
+        mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
+        require(lambda mend=mend: node.try_sql(*mend, "SELECT 1", **admin), "the administrator takes the tables")
         require(lambda name=name: node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{name}')", **shop), "at_commit works again", 30)
         same(node.sql("SHOW is_superuser", **shop), [("off",)])
 

@@ -82,7 +82,8 @@ template <class Work>
   const auto rows = connection.query(R"sql(DO $$ BEGIN
       CREATE SCHEMA IF NOT EXISTS information_schema; ALTER SCHEMA information_schema OWNER TO CURRENT_USER;
       IF EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) THEN RETURN; END IF;
-      EXECUTE format('ALTER TABLE IF EXISTS information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid());  -- it may be a trap
+      IF (SELECT relkind <> 'c' FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts'))  -- it may be a trap
+        THEN EXECUTE format('ALTER TABLE information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF;
       IF to_regtype('information_schema.seshat_facts') IS NOT NULL THEN EXECUTE format('ALTER TYPE information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF;
       CREATE TABLE information_schema.seshat_facts (fact text PRIMARY KEY); ALTER TABLE information_schema.seshat_facts ENABLE ROW LEVEL SECURITY;
     END $$; INSERT INTO information_schema.seshat_facts VALUES ()sql" +

@@ -184,18 +184,7 @@ class OutboxDelivery {
   static constexpr const char* kCheckTablesSql =
       R"sql(DO $$ BEGIN IF (SELECT count(*) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
       WHERE nspname = 'information_schema' AND relname IN ('seshat_outbox', 'seshat_commits') AND relowner = 10 AND nspowner = 10) <> 2
-    THEN RAISE 'the outbox''s tables are missing, or have a new owner'; END IF; END $$; )sql";
-  // A former owner of the tables may have attached code. These are all the ways in which PostgreSQL
-  // would run it for the worker, which never inserts, and whose role is `replica`.
-  static constexpr const char* kCheckForCodeSql =
-      R"sql(DO $$ BEGIN LOCK information_schema.seshat_outbox, information_schema.seshat_commits IN ROW EXCLUSIVE MODE;
-    IF EXISTS (SELECT FROM (
-      SELECT tgrelid FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT ev_class FROM pg_rewrite
-      UNION ALL SELECT conrelid FROM pg_constraint WHERE contype IN ('c', 'x') UNION ALL SELECT unnest(ARRAY[inhrelid, inhparent]) FROM pg_inherits
-      UNION ALL SELECT indrelid FROM pg_index WHERE indexprs IS NOT NULL OR indpred IS NOT NULL UNION ALL SELECT stxrelid FROM pg_statistic_ext WHERE stxexprs IS NOT NULL
-      UNION ALL SELECT attrelid FROM pg_attribute WHERE atttypid >= 10000 OR attgenerated <> ''
-    ) AS tables(id) WHERE id IN ('information_schema.seshat_outbox'::regclass, 'information_schema.seshat_commits'::regclass))
-    THEN RAISE 'information_schema.seshat_outbox or seshat_commits has a foreign trigger, rule, check, index, column or child: drop that'; END IF; END $$; )sql";
+    THEN RAISE 'the outbox''s tables are missing, or a user has had them. If it has attached no code, give them to seshat_admin'; END IF; END $$; )sql";
   [[nodiscard]] Result<Connection::Rows> query(const std::string& statements) {
     return connection_.query(kCheckTablesSql + statements);
   }
@@ -233,7 +222,6 @@ class OutboxDelivery {
 // would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
   const auto prepared_xid_rows = query(
-      std::string(kCheckForCodeSql) +
       R"sql(SET jit = off; SET max_parallel_workers_per_gather = 0; SET synchronous_commit = off;
       DELETE FROM information_schema.seshat_outbox WHERE error IS NULL AND origin <> (SELECT oid FROM pg_database WHERE datname = current_database());
       DELETE FROM information_schema.seshat_commits c WHERE NOT EXISTS (SELECT FROM information_schema.seshat_outbox WHERE xid = c.xid);
@@ -273,7 +261,7 @@ inline Result<void> OutboxDelivery::recompute_row_shards(std::set<Xid>& pending_
       statements +=
           "UPDATE information_schema.seshat_outbox SET shard = " + std::to_string(shard->value) +
           pending_rows_where_prefix(parse_uint_or_zero(row[4]), parse_shard_id(row[0])) + "= " +
-          row[3] + "; ";
+          std::to_string(parse_uint_or_zero(row[3])) + "; ";
     }
   }
 }

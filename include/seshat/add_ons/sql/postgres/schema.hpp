@@ -199,6 +199,7 @@ BEGIN
   FOR each IN SELECT oid::regclass AS name, relowner, relrowsecurity,
       CASE relkind WHEN 'r' THEN 10::regrole ELSE 'seshat_owner' END AS owner FROM pg_class WHERE oid = ANY (relations) LOOP
     IF each.relrowsecurity THEN EXECUTE format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', each.name); END IF;
+    CONTINUE WHEN each.owner = 10 AND each.relowner NOT IN (SELECT oid FROM pg_authid WHERE rolsuper);  -- a user's code would run as the new owner
     IF each.relowner <> each.owner THEN EXECUTE format('ALTER TABLE %s OWNER TO %s', each.name, each.owner); END IF;
     EXECUTE format('GRANT %s ON %s TO seshat_owner', CASE each.owner WHEN 10 THEN 'SELECT, INSERT, UPDATE, DELETE' ELSE 'ALL' END, each.name);
   END LOOP;
@@ -252,10 +253,8 @@ inline constexpr std::string_view kDescribeSchemaQuery =
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";
 
-// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox", or a dump's grant on the schema.
+// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox".
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
-  for (const char* words : {" ON SCHEMA seshat ", " ON TABLE information_schema.seshat_"})
-    if (text.find(words) != text.npos) return true;
   for (std::size_t dot = text.find('.', 6); dot != text.npos; dot = text.find('.', dot + 1)) {
     const std::size_t end = dot > 6 && text[dot - 1] == '"' ? dot - 1 : dot;
     if (!equals_ignoring_case(text.substr(end - 6, 6), "seshat")) continue;
@@ -275,10 +274,16 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 //   can't replay.
 // - Release 1.1 let the database's owner drop extensions that it could not create again.
 // - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
-//   ALTER TABLE would wait for a user's locks, so this changes the catalog.
+//   ALTER TABLE would wait for a user's locks, so this changes the catalog. It skips a table to which
+//   somebody has attached code, or still may, because that code would run as the new owner.
 inline constexpr std::string_view kAdjustPrivilegesSql =
     R"sql(DO $$ DECLARE id regprocedure; t regclass; BEGIN
   FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
+    CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = t AND tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT FROM pg_rewrite WHERE ev_class = t
+      UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('c', 'f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
+      UNION ALL SELECT FROM pg_index JOIN pg_depend ON objid = indexrelid WHERE indrelid = t AND refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass)
+      UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
+      UNION ALL SELECT FROM pg_locks WHERE relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
     UPDATE pg_class SET relowner = 10 WHERE relowner = 'seshat_owner'::regrole AND relkind IN ('i', 't');
