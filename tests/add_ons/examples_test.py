@@ -114,7 +114,9 @@ def test_an_add_on_waits_for_the_last_founder(tmp_path):
 
 def test_the_core_alone_founds_no_cluster_that_release_1_2_could_join(tmp_path):
     with Node(1, tmp_path, "--cluster.auto_upgrade=false", program=SMALL) as node:
-        assert_refused(node, "lacks add-ons that the cluster uses")
+        assert_refused(node, "needs the add-ons of release 1.2")
+        node.command.remove("--cluster.auto_upgrade=false")
+        await_writer([node.start()])
 
 
 def test_a_script_sees_the_same_commands_on_all_nodes(start):

@@ -445,6 +445,9 @@ inline ClusterMember::ClusterMember(Environment environment, const Logger& logge
 inline Result<raft::Restored> ClusterMember::restore_system_group() {
   Result<raft::Restored> restored = environment_.storage.restore(kSystemGroup, state_machine_);
   if (!restored) return restored;
+  if (environment_.storage.is_new_node() && !environment_.config.cluster.auto_upgrade &&
+      !add_on_list::missing_in(add_on_list::own(), "").empty())
+    return Error{"a new node with cluster.auto_upgrade = false needs the add-ons of release 1.2"};
   if (const auto& record = state_machine_.restored_membership()) {
     const std::string problem = add_on_list::find_problem(add_on_list::own(), record->add_ons);
     if (!problem.empty()) return Error{problem};
