@@ -8,6 +8,7 @@
 // that are left, or with -1 if this one is too many. See docs/adding-a-command.md.
 #include <seshat/add_ons.hpp>
 #include <seshat/kv/arguments.hpp>
+#include <seshat/server.hpp>
 #include <seshat/server/add_on.hpp>
 
 #include <atomic>

@@ -15,13 +15,13 @@
 #include "seshat/base/log.hpp"
 #include "seshat/config/credentials.hpp"
 #include "seshat/node/local_node.hpp"
-#include "seshat/server.hpp"
 #include "seshat/server/control.hpp"
 
 namespace seshat {
 
 class Clients;
 class EventLoop;
+class Server;
 
 // What an add-on may use of its server. The struct and its references outlive the add-on.
 struct ServerParts {
