@@ -31,7 +31,7 @@
 //
 // Snapshots: a received snapshot is loaded into a new column family (a DataGeneration), while the
 // old data stays in use. One synced write then switches to the new generation and empties the log.
-// Snapshots are built from a RocksDB checkpoint.
+// A snapshot is sent from a point-in-time view.
 //
 // Recovery: after a crash, RocksDB's own log contains a prefix of what was written. open() checks
 // whether synced writes were lost, and fails if so. That can happen after bit rot, or on a disk
@@ -283,25 +283,11 @@ class Store final : public Storage {
   [[nodiscard]] bool should_delete_snapshots() const override {
     return database_.disk_space().is_below_twice_reserve();
   }
-  // Builds a snapshot of the group's applied data and `membership` (§7), replacing the previous
-  // snapshot. Calls `done` on another thread with the snapshot's metadata, or with an Error.
+  // Builds a snapshot of the group's applied data and `membership` (§7). Calls `done` on another thread.
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
-  // Returns the metadata of the group's newest snapshot on disk, or nullopt if there is none.
-  [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override {
-    return snapshot_directory_->newest_snapshot_metadata(group);
-  }
-  // Opens the snapshot that ends at `index`. Calls `done` on a pool thread with a reader, or with
-  // an Error if the snapshot is gone or unreadable.
-  void open_snapshot(GroupId group, Index index, OpenCallback done) override {
-    io_pool_.post([this, group, index, done = std::move(done)] {
-      done(snapshot_directory_->open_reader(group, index));
-    });
-  }
-  // Removes the snapshot that ends at `index`. Its files are deleted after the last reader ends.
-  void remove_snapshot(GroupId group, Index index) override {
-    // The snapshot's destructor blocks on the disk, so it runs on another thread.
-    background_pool_.post([snapshot = snapshot_directory_->unregister_snapshot(
-                               group, index)]() mutable { snapshot.reset(); });
+  void write_checkpoint(std::function<void(Result<std::string>)> done) override;
+  void remove_checkpoint() override {
+    background_pool_.post([this] { snapshot_directory_->remove_checkpoint(); });
   }
   // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for the
   // snapshot's data, or with an Error.
@@ -317,7 +303,7 @@ class Store final : public Storage {
   // `snapshot` is a finished writer that receive_snapshot() made for this group.
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   // Deletes a received snapshot that will not be installed, on a pool thread.
-  void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> snapshot) override {
+  void discard(std::shared_ptr<void> snapshot) override {
     io_pool_.post([snapshot = std::move(snapshot)]() mutable { snapshot.reset(); });
   }
 
@@ -593,7 +579,7 @@ class Store final : public Storage {
   PeriodicThread housekeeping_thread_;
   WriteBehindFlusher write_behind_flusher_;
   StoreCompactor compactor_{database_, groups_,
-                            [this] { return snapshot_directory_->has_or_is_building_snapshot(); }};
+                            [this] { return snapshot_directory_->has_checkpoint(); }};
   ThreadPool io_pool_;  // threads for log fetches, long reads and snapshot transfers
   // Threads for short key lookups that need the disk.
   ThreadPool key_lookup_pool_;
@@ -769,13 +755,8 @@ inline void Store::read_from_disk(GroupId id, DiskReadKind read_kind,
 
 inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done) {
   io_pool_.post([this, &group = group_by_id(id), done] {
-    std::shared_ptr<const OrderedMap> view;
-    const bool is_flushed = write_behind_flusher_.flush_and_wait(group, [&] {
-      view = point_in_time_view(
-          group.applied_data.current_generation(),
-          database_.column_families_of(group.id).emptied_database_tracker->pause_row_cleanup());
-    });
-    done(is_flushed && !has_failed() ? std::move(view) : nullptr);
+    auto view = write_behind_flusher_.flush_and_take_view(database_, group);
+    done(has_failed() ? nullptr : std::move(view));
   });
 }
 
@@ -930,26 +911,31 @@ inline void Store::fetch(GroupId id, raft::Fetch fetch) {
 // ---- Snapshots ----------------------------------------------------------------------------------
 
 inline void Store::build_snapshot(GroupId id, ClusterMembership membership, BuildCallback done) {
-  background_pool_.post(
-      [this, &group = group_by_id(id), membership = std::move(membership), done = std::move(done)] {
-        if (has_failed())
-          return done(Error{"no snapshot was built, because the storage has failed"});
-        const Stopwatch stopwatch;
-        if (!write_behind_flusher_.flush_and_wait(group)) {
-          return done(Error{"the storage ends: no snapshot is built"});
-        }
-        const auto generation = group.applied_data.current_generation();
-        Result<SnapshotMetadata> snapshot_metadata = snapshot_directory_->build_snapshot(
-            db(), group.id, *generation, membership, [this] { return sync_wal(); }, is_stopping_);
-        if (snapshot_metadata) {
-          counters_.update([&](StoreStats& stats) {
-            ++stats.built_snapshot_count;
-            stats.last_snapshot_build_duration_ms = stopwatch.elapsed_us() / 1000;
-            stats.snapshot_build_durations.add(stopwatch.elapsed_us());
-          });
-        }
-        done(std::move(snapshot_metadata));
-      });
+  background_pool_.post([this, &group = group_by_id(id), membership = std::move(membership),
+                         done = std::move(done)] {
+    const Stopwatch stopwatch;
+    auto view = write_behind_flusher_.flush_and_take_view(database_, group);
+    if (!view || has_failed())
+      return done(Error{"no snapshot was built, because the storage has ended"});
+    auto built =
+        store_detail::FrozenSnapshot::build(group.id, std::move(view), membership, is_stopping_);
+    if (built) counters_.count_built_snapshot(stopwatch.elapsed_us());
+    done(std::move(built));
+  });
+}
+
+inline void Store::write_checkpoint(std::function<void(Result<std::string>)> done) {
+  background_pool_.post([this, done = std::move(done)] {
+    const Stopwatch stopwatch;
+    for (Group& group : groups_) {
+      if (!write_behind_flusher_.flush_and_wait(group) || has_failed())
+        return done(Error{"no snapshot was built, because the storage has ended"});
+    }
+    Result<std::string> path =
+        snapshot_directory_->write_checkpoint(db(), [this] { return sync_wal(); });
+    if (path) counters_.count_built_snapshot(stopwatch.elapsed_us());
+    done(std::move(path));
+  });
 }
 
 inline void Store::install_snapshot(GroupId id, std::shared_ptr<SnapshotWriter> snapshot) {

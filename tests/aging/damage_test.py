@@ -31,7 +31,6 @@ READERS = {
     "get": (IN_BLOB_FILE, lambda node: ask(node.port, "GET", "k150")),
     "scan": (IN_TABLE, lambda node: ask(node.port, "KEYS", "*")),
     "backup": (IN_BLOB_FILE, lambda node: node.seshat("backup", node.data.with_name("backup"))),
-    "snapshot": (IN_BLOB_FILE, lambda node: node.seshat("snapshot")),
     "compaction of blob files": (IN_BLOB_FILE, compact),
     "compaction of tables": (IN_TABLE, compact),
 }
@@ -113,6 +112,18 @@ def test_a_replica_with_damage_gives_way_whoever_finds_it(start_cluster, reader)
     assert node.process.wait(30) == 1
     assert "group 1 could not be read: Corruption" in node.log.read_text()
     assert ask(cluster.await_writer().port, "GET", "k150") == ("$", values["k150"])
+
+
+def test_a_replica_gives_way_if_a_snapshot_finds_its_damage(start_cluster):
+    cluster = start_cluster(3, "--raft.snapshot_interval_bytes=1000000")
+    node, values = stopped_with_files(cluster)
+    flip_a_bit(node, values["k150"])
+    lead(node.start())
+    assert eventually(lambda: "first_index:1\r" not in ask(node.port, "INFO", "raft")[1].decode().split("raft_group_1_", 1)[1])
+    cluster.join(4)
+    assert node.process.wait(30) == 1
+    assert "group 1 could not be read: Corruption" in node.log.read_text()
+    assert eventually(lambda: cluster.await_writer().seshat("members").stdout.count(" active ") == 4, 60, 0.1)
 
 
 def test_a_replica_with_damage_stays_while_its_group_needs_it_but_does_not_lead(start_cluster):

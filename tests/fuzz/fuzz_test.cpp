@@ -234,7 +234,6 @@ void write_snapshot_seeds() {
                    {NodeId{1}, NodeId{2}, Term{7}, raft::InstallSnapshot{snapshot}}};
   offer.cluster_id = kMembership.cluster_id;
   offer.metadata = {kFirstDataGroup, snapshot, kMembership, 9, 21, 2, 0x1122334455667788};
-  write_seed("snapshot_metadata", 't', codec::encode(offer.metadata));
   write_seed("snapshot_offer", 'n', bytes_of(offer));
   offer.message.message.body = raft::TimeoutNow{};
   write_seed("refused_offer", 'n', bytes_of(offer));

@@ -209,7 +209,6 @@ constexpr std::array kReaders = {
     Reader{'f', &there_and_back<Frame, &codec::decode_frame>},
     Reader{'j', &there_and_back<CallRequest, &codec::decode_call_request>},
     Reader{'q', &there_and_back<CallReply, &codec::decode_call_reply>},
-    Reader{'t', &there_and_back<SnapshotMetadata, &codec::decode_snapshot_metadata>},
     Reader{'n', &snapshot_frame},
     Reader{'p', &there_and_back<SnapshotReply, &codec::decode_snapshot_reply>},
     Reader{'w', &rows},

@@ -22,7 +22,6 @@ class Clone final : private StorageObserver, private NetworkObserver {
         random_(world.random(0xc10e + original.id.value)),
         config_(node_config(scenario, {original.id, addr, {}, {}})) {
     machine_.disk.replace(original.disk.durable());
-    machine_.snapshots = original.snapshots;
   }
   ~Clone() { stop(); }
 
@@ -59,8 +58,7 @@ class Clone final : private StorageObserver, private NetworkObserver {
                                       random_.fork(2), kCloneLife, settings, events);
       return std::unique_ptr<Network>(network_);
     };
-    const SimulatedStorage::Environment disk{world_, scenario_, machine_.disk, machine_.snapshots,
-                                             life_,  *this};
+    const SimulatedStorage::Environment disk{world_, scenario_, machine_.disk, life_, *this};
     return {.storage = std::make_unique<SimulatedStorage>(disk, random_.fork(1), NodeIdentity{}),
             .open_network = connect,
             .clock = machine_.clock,

@@ -150,8 +150,7 @@ class LostMajority final : private StorageObserver {
     machine_.disk.replace(image_);
     config_.client.mode = ServerMode::kStandalone;
     auto storage = std::make_unique<SimulatedStorage>(
-        SimulatedStorage::Environment{world_, scenario_, machine_.disk, machine_.snapshots, life_,
-                                      *this},
+        SimulatedStorage::Environment{world_, scenario_, machine_.disk, life_, *this},
         world_.random(1), image_.identity);
     auto node = Node::start(
         config_,

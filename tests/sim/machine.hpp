@@ -15,7 +15,6 @@
 #include "seshat/node/environment.hpp"
 #include "sim/disk.hpp"
 #include "sim/scenario.hpp"
-#include "sim/snapshots.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
@@ -73,7 +72,6 @@ struct Machine {
   NodeId id;
   MachineClock clock;
   Disk disk;
-  Shelf snapshots;
   std::uint64_t lives = 0;
   std::uint64_t wipes = 0;
 
@@ -84,7 +82,6 @@ struct Machine {
   [[nodiscard]] bool was_started() const { return disk.written().identity.id != NodeId{}; }
   void wipe() {
     disk.wipe();
-    snapshots.clear();
     ++wipes;
   }
 };

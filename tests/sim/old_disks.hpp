@@ -26,7 +26,6 @@
 #include "sim/disk.hpp"
 #include "sim/machine.hpp"
 #include "sim/network.hpp"
-#include "sim/snapshots.hpp"
 #include "sim/world.hpp"
 
 namespace seshat::sim {
@@ -39,7 +38,7 @@ class OldDisks {
   // A disk that was never used is not copied: to get it back is to lose the disk.
   void copy(const Machine& machine) {
     if (machine.disk.durable().groups.at(kSystemGroup).last_index() == Index{}) return;
-    copies_[machine.id] = {machine.disk.durable(), machine.snapshots};
+    copies_[machine.id] = {machine.disk.durable()};
   }
   [[nodiscard]] bool has_copy(NodeId node) const { return copies_.contains(node); }
 
@@ -50,7 +49,6 @@ class OldDisks {
       lost_[group] = {image.hard_state.term, end_of(group, image)};
     }
     machine.disk.replace(copies_.at(machine.id).disk);
-    machine.snapshots = copies_.at(machine.id).snapshots;
   }
   [[nodiscard]] bool is_catching_up() const { return !lost_.empty(); }
 
@@ -84,7 +82,6 @@ class OldDisks {
  private:
   struct Copy {
     DiskImage disk;
-    Shelf snapshots;
   };
   // What a group had on the disk that was replaced.
   struct Lost {

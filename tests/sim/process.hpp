@@ -190,8 +190,7 @@ inline NodeEnvironment Process::environment() {
                                                           ? 1
                                                           : with.scenario.routing.shards().size())};
   auto storage = std::make_unique<SimulatedStorage>(
-      SimulatedStorage::Environment{with.world, with.scenario, machine_.disk, machine_.snapshots,
-                                    life_, watch_},
+      SimulatedStorage::Environment{with.world, with.scenario, machine_.disk, life_, watch_},
       random_.fork(1), fresh);
   storage_ = storage.get();
   const auto connect = [this](const NetworkSettings& settings,

@@ -1,5 +1,4 @@
-// Snapshots on a machine's disk: the newest one of each group, a reader, and a writer for a received
-// one, which checks that all rows have arrived.
+// A reader of a snapshot, and a writer for a received one, which checks that all rows have arrived.
 #ifndef SESHAT_TESTS_SIM_SNAPSHOTS_HPP
 #define SESHAT_TESTS_SIM_SNAPSHOTS_HPP
 
@@ -18,23 +17,10 @@
 
 namespace seshat::sim {
 
-struct StoredSnapshot {
-  SnapshotMetadata metadata;
-  SnapshotPtr image;
-};
-
-class Shelf {
+class SnapshotImageReader final : public SnapshotReader {
  public:
-  [[nodiscard]] const StoredSnapshot* find(GroupId group) const {
-    const auto found = newest_.find(group);
-    return found == newest_.end() ? nullptr : &found->second;
-  }
-  // Keeps the newer snapshot, and returns its metadata.
-  SnapshotMetadata put(GroupId group, const ClusterMembership& membership, SnapshotPtr image) {
-    const StoredSnapshot* kept = find(group);
-    const bool is_newer = kept == nullptr || kept->metadata.snapshot.last_included_index <
-                                                 image->snapshot.last_included_index;
-    if (!is_newer) return kept->metadata;
+  [[nodiscard]] static BuiltSnapshot make(GroupId group, const ClusterMembership& membership,
+                                          const SnapshotPtr& image) {
     SnapshotMetadata metadata;
     metadata.group = group;
     metadata.snapshot = image->snapshot;
@@ -44,22 +30,13 @@ class Shelf {
       metadata.size_bytes += key.size() + value.size();
     }
     metadata.checksum = hash_of(image->records);
-    newest_[group] = {metadata, std::move(image)};
-    return metadata;
+    return {metadata, std::make_shared<SnapshotImageReader>(image)};
   }
-  void remove(GroupId group) { newest_.erase(group); }
-  void clear() { newest_.clear(); }
 
- private:
-  std::map<GroupId, StoredSnapshot> newest_;
-};
-
-class StoredSnapshotReader final : public SnapshotReader {
- public:
-  explicit StoredSnapshotReader(StoredSnapshot stored) : stored_(std::move(stored)) {}
+  explicit SnapshotImageReader(SnapshotPtr image) : image_(std::move(image)) {}
   [[nodiscard]] Result<SnapshotRows> read(std::string_view after_key,
                                           std::size_t max_size_bytes) override {
-    const Records& all = stored_.image->records;
+    const Records& all = image_->records;
     SnapshotRows rows;
     auto row = all.upper_bound(after_key);
     for (; row != all.end() && (rows.rows.empty() || rows.rows.size() < max_size_bytes); ++row) {
@@ -71,7 +48,7 @@ class StoredSnapshotReader final : public SnapshotReader {
   }
 
  private:
-  StoredSnapshot stored_;
+  SnapshotPtr image_;
 };
 
 class ReceivedSnapshot final : public SnapshotWriter {

@@ -2,7 +2,6 @@
 //
 //   Node ── append, apply, compact_log ──> storage thread ──> Disk ──> syncs ──> StoreEvents
 //       ── fetch, read_from_disk ────> pool
-//       ── snapshots ────────────────> Shelf: the newest one of each group
 //
 // It has the guarantees of store.hpp, and the scenario decides how long everything takes. Log writes
 // that arrive while the disk is busy are written and synced together. Applied changes are written
@@ -51,7 +50,6 @@ class SimulatedStorage final : public Storage {
     World& world;
     const Scenario& scenario;
     Disk& disk;
-    Shelf& shelf;
     LifePtr life;
     StorageObserver& observer;
   };
@@ -133,12 +131,13 @@ class SimulatedStorage final : public Storage {
     return disk_.capacity_bytes != 0 && disk_.free_bytes() < Disk::kReserveBytes;
   }
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
-  [[nodiscard]] std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const override;
-  void open_snapshot(GroupId group, Index index, OpenCallback done) override;
-  void remove_snapshot(GroupId group, Index index) override;
+  void write_checkpoint(std::function<void(Result<std::string>)> done) override {
+    done(std::string());
+  }
+  void remove_checkpoint() override {}
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override;
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
-  void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> /*snapshot*/) override {}
+  void discard(std::shared_ptr<void> /*reader_or_writer*/) override {}
 
  private:
   // The rows in memory. At random, some are missing.
@@ -217,7 +216,6 @@ class SimulatedStorage final : public Storage {
   World& world_;
   const Scenario& scenario_;
   Disk& disk_;
-  Shelf& shelf_;
   LifePtr life_;
   StorageObserver& observer_;
   Random random_;
@@ -250,7 +248,6 @@ inline SimulatedStorage::SimulatedStorage(Environment environment, Random random
     : world_(environment.world),
       scenario_(environment.scenario),
       disk_(environment.disk),
-      shelf_(environment.shelf),
       life_(std::move(environment.life)),
       observer_(environment.observer),
       random_(random),
@@ -586,7 +583,6 @@ inline std::uint64_t SimulatedStorage::log_bytes_up_to(GroupId group, Index last
   return size_bytes;
 }
 
-// The snapshot is stored only when it is complete.
 inline void SimulatedStorage::build_snapshot(GroupId id, ClusterMembership membership,
                                              BuildCallback done) {
   after(stretched(random_.scattered(kMillisecond, 300 * kMillisecond)),
@@ -598,29 +594,8 @@ inline void SimulatedStorage::build_snapshot(GroupId id, ClusterMembership membe
           image->snapshot = {state.applied_index, state.applied_term, state.configuration,
                              state.configuration_index};
           observer_.snapshot_taken(id, *image);
-          done(shelf_.put(id, membership, std::move(image)));
+          done(SnapshotImageReader::make(id, membership, image));
         });
-}
-
-inline std::optional<SnapshotMetadata> SimulatedStorage::newest_snapshot(GroupId group) const {
-  const StoredSnapshot* stored = shelf_.find(group);
-  return stored == nullptr ? std::nullopt : std::optional(stored->metadata);
-}
-
-inline void SimulatedStorage::open_snapshot(GroupId group, Index index, OpenCallback done) {
-  after(stretched(random_.between(50, 2000)), [this, group, index, done = std::move(done)] {
-    const StoredSnapshot* stored = shelf_.find(group);
-    if (stored == nullptr || stored->metadata.snapshot.last_included_index != index) {
-      return done(Error{"there is no such snapshot"});
-    }
-    done(std::shared_ptr<SnapshotReader>(std::make_shared<StoredSnapshotReader>(*stored)));
-  });
-}
-
-inline void SimulatedStorage::remove_snapshot(GroupId group, Index index) {
-  const StoredSnapshot* stored = shelf_.find(group);
-  const bool is_this = stored != nullptr && stored->metadata.snapshot.last_included_index == index;
-  if (is_this) shelf_.remove(group);
 }
 
 inline void SimulatedStorage::receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) {

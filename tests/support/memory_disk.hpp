@@ -67,6 +67,15 @@ class MemoryDisk final : public rocksdb::FileSystem {
     const std::lock_guard lock(state_->mutex);
     state_->hook = std::make_shared<const Hook>(std::move(hook));
   }
+  // Flips bits in the tables of the first shard's data. A second call restores them.
+  void flip_data_tables() {
+    const std::lock_guard lock(state_->mutex);
+    for (const auto& [path, file] : state_->names.files) {
+      if (path.ends_with(".sst") && path.find("/rocksdb/") != std::string::npos &&
+          file->data.find("data_kv") != std::string::npos)
+        file->data[file->data.size() / 4] ^= 0x55;
+    }
+  }
   void set_free_space(std::uint64_t bytes) { state_->free_bytes = bytes; }
   void cut_power_at(std::uint64_t operation, std::uint64_t seed) {
     const std::lock_guard lock(state_->mutex);

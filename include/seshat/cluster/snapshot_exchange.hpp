@@ -2,8 +2,8 @@
 // seshat/cluster/snapshot_exchange.hpp - log compaction, and snapshots for members that need
 // deleted log entries.
 //
-//   leader    send_snapshot() ──> newest snapshot recent enough? ──> open ──> stream ──> ended
-//                                  └── no: build a new one ──────────^
+//   leader    send_snapshot() ──> newest snapshot recent enough? ──> stream ──> ended
+//                                  └── no: build a new one ────────────^
 //   follower  offered ──> (rows arrive) ──> received ──> Raft, then the disk ──> installed
 //
 // A log is compacted every snapshot_interval_entries, or when all logs together reach
@@ -18,9 +18,9 @@
 //
 // Guarantees: Each group receives at most one snapshot at a time. If the connection breaks, the
 //             received rows are kept, and the next transfer of that snapshot resumes after them. A
-//             snapshot is removed after its last transfer, or if it was not used for a minute. A
-//             snapshot that an administrator requested stays until there is a newer one, disk space
-//             runs short, release_unused_snapshots() is called, or the node stops.
+//             snapshot is removed after its last transfer, or if it was not used for a minute. The
+//             administrator's checkpoint stays until there is a newer one, disk space runs short,
+//             release_unused_snapshots() is called, or the node restarts.
 // Limits:     a follower needs a second snapshot if, during the build and the transfer, the log
 //             grows by more than the size of the first snapshot.
 // Threads:    the loop. `post_to_loop` moves the callbacks of the store and the peers to the loop.
@@ -29,7 +29,6 @@
 #define SESHAT_CLUSTER_SNAPSHOT_EXCHANGE_HPP
 
 #include <algorithm>
-#include <cstddef>
 #include <cstdint>
 #include <functional>
 #include <iterator>
@@ -90,12 +89,19 @@ class SnapshotExchange final : public SnapshotSender {
   void tick();
   // Returns whether some log is due for compaction, so that tick() should be called soon.
   [[nodiscard]] bool is_log_compaction_due() const;
-  // Builds a snapshot of every group that has applied an entry. These snapshots are pinned: they
-  // are kept even if unused. `done` receives their total size, or the first error.
-  void snapshot_all_groups(const std::function<void(CallReply)>& done);
-  // Removes all snapshots that no member needs, to free the disk space of deleted data.
+  // Writes a checkpoint of all groups for an administrator. `done` runs on the loop.
+  void snapshot_all_groups(const std::function<void(CallReply)>& done) {
+    has_checkpoint_ = true;
+    dependencies_.store.write_checkpoint([this, done](const Result<std::string>& path) {
+      dependencies_.post_to_loop([done, path] {
+        if (!path) return done({CallStatus::kRefused, path.error().text});
+        done({CallStatus::kAccepted, "a snapshot of every group was built: " + *path});
+      });
+    });
+  }
+  // Removes the checkpoint and all snapshots that no member needs, to free the space of deleted data.
   void release_unused_snapshots() {
-    pinned_snapshot_indexes_.clear();
+    if (std::exchange(has_checkpoint_, false)) dependencies_.store.remove_checkpoint();
     for (const auto& [group, replica] : replicas_) remove_snapshot_if_unused(group);
   }
   // While `is_short` is true, compacts the group's log even if a member still needs the entries.
@@ -113,11 +119,20 @@ class SnapshotExchange final : public SnapshotSender {
   // nothing while the peer is being sent a snapshot.
   void send_new_snapshot(GroupId group, NodeId peer) {
     if (outgoing_transfers_.contains({group, peer})) return;
+    if (snapshots_.contains(group) &&
+        snapshot_index(group) >= find_replica(group)->raft().last_applied())
+      return begin_transfer(group, peer);
     peers_awaiting_snapshot_[group].insert(peer);
     // A build reads all data, which can take minutes. The peer needs the entries of that time, too.
     log_retentions_[{group, peer}] = {dependencies_.store.data_size_bytes(group),
                                       dependencies_.clock.now_ms()};
-    if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group, nullptr);
+    if (!groups_building_snapshot_.contains(group)) start_snapshot_build(group);
+  }
+  // Returns the last index of the snapshot that this node keeps for its peers, or 0 if it has none.
+  [[nodiscard]] Index snapshot_index(GroupId group) const {
+    const auto found = snapshots_.find(group);
+    return found == snapshots_.end() ? Index{}
+                                     : found->second.metadata.snapshot.last_included_index;
   }
   void on_log_compacted(GroupId group, Index first_index) {
     Replica* replica = find_replica(group);
@@ -294,26 +309,20 @@ class SnapshotExchange final : public SnapshotSender {
     }
   }
 
-  using BuildCallback = std::function<void(const Result<SnapshotMetadata>&)>;
-  // Starts building a snapshot. `on_result`, if set, receives the result before the snapshot is
-  // sent to the members that wait for it.
-  void start_snapshot_build(GroupId group, const BuildCallback& on_result) {
+  // Starts building a snapshot for the members that wait for one.
+  void start_snapshot_build(GroupId group) {
     groups_building_snapshot_.insert(group);
     const ClusterMembership membership =
         dependencies_.membership.record().value_or(ClusterMembership{});
     dependencies_.store.build_snapshot(
-        group, membership, [this, group, on_result](Result<SnapshotMetadata> snapshot) {
-          dependencies_.post_to_loop([this, group, on_result, snapshot = std::move(snapshot)] {
-            if (on_result) on_result(snapshot);
+        group, membership, [this, group](Result<BuiltSnapshot> snapshot) {
+          dependencies_.post_to_loop([this, group, snapshot = std::move(snapshot)] {
             on_snapshot_built(group, snapshot);
           });
         });
   }
-  void on_snapshot_built(GroupId group, const Result<SnapshotMetadata>& snapshot);
-  void begin_transfer(GroupId group, NodeId peer, const SnapshotMetadata& metadata);
-  void on_snapshot_opened(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
-                          const SnapshotMetadata& metadata,
-                          Result<std::shared_ptr<SnapshotReader>> reader);
+  void on_snapshot_built(GroupId group, const Result<BuiltSnapshot>& snapshot);
+  void begin_transfer(GroupId group, NodeId peer);
   void on_transfer_ended(GroupAndPeer group_and_peer, std::uint64_t attempt_id,
                          const Result<Index>& installed_index);
   void warn_and_retry_transfer_later(GroupAndPeer group_and_peer, const std::string& reason) {
@@ -329,33 +338,17 @@ class SnapshotExchange final : public SnapshotSender {
     outgoing.attempt_id = next_transfer_attempt_id_++;
     outgoing.retry_at_ms = dependencies_.clock.now_ms() + kRetryDelayMs;
   }
-  // Removes a snapshot that can't be read. A new one can be built from the database.
-  void remove_damaged_snapshot(GroupId group, Index index) {
-    logger_.warn("removed a snapshot that can't be read", {{"group", group}, {"index", index}});
-    if (is_snapshot_pinned(group, index)) pinned_snapshot_indexes_.erase(group);
-    dependencies_.store.remove_snapshot(group, index);
-  }
-  // Returns whether an administrator has requested the snapshot at `index`. Such a snapshot is kept
-  // even if it is unused.
-  [[nodiscard]] bool is_snapshot_pinned(GroupId group, Index index) const {
-    const auto pinned = pinned_snapshot_indexes_.find(group);
-    return pinned != pinned_snapshot_indexes_.end() && pinned->second == index;
-  }
-  // Removes the group's snapshot, unless it is pinned or a snapshot is being sent or built. A
-  // snapshot keeps old database files alive, so it takes more disk space the longer it exists.
+  // Removes the group's snapshot, unless one is being sent or built. A snapshot keeps overwritten
+  // rows, so it takes more disk space the longer it exists.
   void remove_snapshot_if_unused(GroupId group) {
     const bool is_in_use =
         std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
                     [&](const auto& outgoing) { return outgoing.first.first == group; });
-    if (!is_in_use && !groups_building_snapshot_.contains(group))
-      remove_snapshot_unless_pinned(group);
+    if (!is_in_use && !groups_building_snapshot_.contains(group)) remove_newest_snapshot(group);
   }
-  void remove_snapshot_unless_pinned(GroupId group) {
-    const auto newest_snapshot = dependencies_.store.newest_snapshot(group);
-    if (!newest_snapshot ||
-        is_snapshot_pinned(group, newest_snapshot->snapshot.last_included_index))
-      return;
-    dependencies_.store.remove_snapshot(group, newest_snapshot->snapshot.last_included_index);
+  void remove_newest_snapshot(GroupId group) {
+    if (auto removed = snapshots_.extract(group))
+      dependencies_.store.discard(std::move(removed.mapped().reader));
   }
   void remove_idle_snapshots();
 
@@ -385,7 +378,7 @@ class SnapshotExchange final : public SnapshotSender {
     std::shared_ptr<SnapshotWriter> writer = std::move(incoming->second.writer);
     incoming_transfers_.erase(incoming);
     if (!writer) return;
-    dependencies_.store.discard_snapshot_writer(std::move(writer));
+    dependencies_.store.discard(std::move(writer));
   }
   [[nodiscard]] static SnapshotReply make_refusal_reply(std::string reason) {
     return {SnapshotReply::Status::kRefused, std::move(reason)};
@@ -409,8 +402,9 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupAndPeer, LogRetention> log_retentions_;
   std::map<GroupAndPeer, std::uint64_t> transfer_failure_counts_;  // reset by a success
   std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
-  std::multiset<GroupId> groups_building_snapshot_;
-  std::map<GroupId, Index> pinned_snapshot_indexes_;  // snapshots that an administrator requested
+  std::set<GroupId> groups_building_snapshot_;
+  std::map<GroupId, BuiltSnapshot> snapshots_;  // the newest one of each group
+  bool has_checkpoint_ = false;
   // When the newest snapshot was last used.
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_by_group_;
 
@@ -512,77 +506,50 @@ inline void SnapshotExchange::send_snapshot(GroupId group, NodeId peer) {
   }
   const auto status = peer_status(group_and_peer);
   if (!status || !status->reachable) return schedule_transfer_retry(group_and_peer);
-  const auto newest_snapshot = dependencies_.store.newest_snapshot(group);
   const Index first_log_index = dependencies_.store.log_stats(group).first_index;
   const Index min_snapshot_index =
       std::max({first_log_index, requested_compaction_indexes_[group],
                 min_snapshot_index_for(group_and_peer).value_or(first_log_index)});
-  if (newest_snapshot && newest_snapshot->snapshot.last_included_index >= min_snapshot_index) {
-    return begin_transfer(group, peer, *newest_snapshot);
-  }
+  if (snapshot_index(group) >= min_snapshot_index) return begin_transfer(group, peer);
   send_new_snapshot(group, peer);
 }
 
 inline void SnapshotExchange::on_snapshot_built(GroupId group,
-                                                const Result<SnapshotMetadata>& snapshot) {
-  groups_building_snapshot_.erase(groups_building_snapshot_.find(group));
-  const std::set<NodeId> waiting_peers = std::exchange(peers_awaiting_snapshot_[group], {});
+                                                const Result<BuiltSnapshot>& snapshot) {
+  groups_building_snapshot_.erase(group);
   if (snapshot) {
+    remove_newest_snapshot(group);
+    snapshots_[group] = *snapshot;
     snapshot_used_at_ms_by_group_[group] = dependencies_.clock.now_ms();
     logger_.info("took a snapshot", {{"group", group},
-                                     {"index", snapshot->snapshot.last_included_index},
-                                     {"rows", snapshot->row_count},
-                                     {"bytes", snapshot->size_bytes}});
+                                     {"index", snapshot_index(group)},
+                                     {"rows", snapshot->metadata.row_count},
+                                     {"bytes", snapshot->metadata.size_bytes}});
   }
-  for (const NodeId peer : waiting_peers) {
+  for (const NodeId peer : std::exchange(peers_awaiting_snapshot_[group], {})) {
     if (snapshot) {
-      begin_transfer(group, peer, *snapshot);
+      begin_transfer(group, peer);
     } else {
       warn_and_retry_transfer_later({group, peer}, snapshot.error().text);
     }
   }
 }
 
-inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer,
-                                             const SnapshotMetadata& metadata) {
+inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer) {
   const GroupAndPeer group_and_peer{group, peer};
+  const raft::Raft& raft = find_replica(group)->raft();
+  if (!raft.is_leader()) return;  // this node was deposed during the build
+  const auto& [metadata, reader] = snapshots_.at(group);
   const std::optional<Index> min_snapshot_index = min_snapshot_index_for(group_and_peer);
-  if (!min_snapshot_index || metadata.snapshot.last_included_index < *min_snapshot_index)
+  if (!min_snapshot_index || snapshot_index(group) < *min_snapshot_index)
     return schedule_transfer_retry(group_and_peer);
-  OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer];
-  outgoing = {};
-  outgoing.attempt_id = next_transfer_attempt_id_++;
-  outgoing.snapshot_index = metadata.snapshot.last_included_index;
-  log_retentions_[group_and_peer] = {metadata.size_bytes, dependencies_.clock.now_ms()};
-  find_replica(group)->on_snapshot_transfer_started(peer, outgoing.snapshot_index);
-  dependencies_.store.open_snapshot(
-      group, outgoing.snapshot_index,
-      [this, group_and_peer, attempt_id = outgoing.attempt_id,
-       metadata](Result<std::shared_ptr<SnapshotReader>> reader) {
-        dependencies_.post_to_loop(
-            [this, group_and_peer, attempt_id, metadata, reader = std::move(reader)] {
-              on_snapshot_opened(group_and_peer, attempt_id, metadata, reader);
-            });
-      });
-}
-
-inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer,
-                                                 std::uint64_t attempt_id,
-                                                 const SnapshotMetadata& metadata,
-                                                 Result<std::shared_ptr<SnapshotReader>> reader) {
-  const auto found = outgoing_transfers_.find(group_and_peer);
-  if (found == outgoing_transfers_.end() || found->second.attempt_id != attempt_id) return;
-  const auto [group, peer] = group_and_peer;
-  // Only the leader may offer a snapshot. If this node was deposed, erase the transfer at once. A
-  // leftover transfer would block a new one if the node is quickly reelected.
-  if (!find_replica(group)->raft().is_leader()) return (void)outgoing_transfers_.erase(found);
-  if (!reader) {
-    remove_damaged_snapshot(group, found->second.snapshot_index);
-    return warn_and_retry_transfer_later(group_and_peer, reader.error().text);
-  }
   const std::string addr = dependencies_.dial_addr_of(peer);
   if (addr.empty()) return warn_and_retry_transfer_later(group_and_peer, "it has no address");
-  const raft::Raft& raft = find_replica(group)->raft();
+  OutgoingTransfer& outgoing = outgoing_transfers_[group_and_peer] = {};
+  const std::uint64_t attempt_id = outgoing.attempt_id = next_transfer_attempt_id_++;
+  outgoing.snapshot_index = snapshot_index(group);
+  log_retentions_[group_and_peer] = {metadata.size_bytes, dependencies_.clock.now_ms()};
+  find_replica(group)->on_snapshot_transfer_started(peer, outgoing.snapshot_index);
   SnapshotOffer offer;
   offer.message = {group, raft::Message{raft.id(), peer, raft.current_term(),
                                         raft::InstallSnapshot{metadata.snapshot}}};
@@ -591,9 +558,9 @@ inline void SnapshotExchange::on_snapshot_opened(GroupAndPeer group_and_peer,
   SnapshotTransferOptions options;
   options.max_bytes_per_second = options_.max_bytes_per_second;
   logger_.info("sending a snapshot",
-               {{"group", group}, {"peer", peer}, {"index", found->second.snapshot_index}});
-  found->second.transfer = dependencies_.transport->send_snapshot(
-      addr, offer, std::move(*reader), options,
+               {{"group", group}, {"peer", peer}, {"index", outgoing.snapshot_index}});
+  outgoing.transfer = dependencies_.transport->send_snapshot(
+      addr, offer, reader, options,
       [this, group_and_peer, attempt_id](const Result<Index>& installed_index) {
         dependencies_.post_to_loop([this, group_and_peer, attempt_id, installed_index] {
           on_transfer_ended(group_and_peer, attempt_id, installed_index);
@@ -610,14 +577,13 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
   const SnapshotTransferProgress progress =
       found->second.transfer ? found->second.transfer->progress() : SnapshotTransferProgress{};
   if (!installed_index) {
-    if (progress.is_snapshot_unreadable)
-      remove_damaged_snapshot(group, found->second.snapshot_index);
+    if (progress.is_snapshot_unreadable) remove_newest_snapshot(group);
     warn_and_retry_transfer_later(group_and_peer, installed_index.error().text);
     // After many failures, wait longer and remove the snapshot to free its disk space. Repeated
     // failures suggest a lasting cause, such as a full disk.
     if (++transfer_failure_counts_[group_and_peer] % kRetriesBeforeBackoff != 0) return;
     found->second.retry_at_ms = dependencies_.clock.now_ms() + kIdleSnapshotTimeoutMs;
-    return remove_snapshot_unless_pinned(group);
+    return remove_newest_snapshot(group);
   }
   transfer_failure_counts_.erase(group_and_peer);
   logger_.info("a peer has installed a snapshot", {{"group", group},
@@ -629,8 +595,7 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
   remove_snapshot_if_unused(group);
 }
 
-// Removes snapshots that were not used for kIdleSnapshotTimeoutMs, including those from before a
-// restart.
+// Removes snapshots that were not used for kIdleSnapshotTimeoutMs.
 inline void SnapshotExchange::remove_idle_snapshots() {
   if (dependencies_.store.should_delete_snapshots()) release_unused_snapshots();
   const std::uint64_t now_ms = dependencies_.clock.now_ms();
@@ -646,42 +611,7 @@ inline void SnapshotExchange::remove_idle_snapshots() {
     if (is_in_use) snapshot_used_at_ms_by_group_[group] = now_ms;
     if (is_in_use || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
     snapshot_used_at_ms_by_group_[group] = now_ms;
-    remove_snapshot_unless_pinned(group);
-  }
-}
-
-inline void SnapshotExchange::snapshot_all_groups(const std::function<void(CallReply)>& done) {
-  struct SnapshotBuildTotals {
-    std::size_t pending_group_count;
-    std::uint64_t row_count = 0;
-    std::uint64_t size_bytes = 0;
-    std::string first_error = {};
-  };
-  std::map<GroupId, Replica*> nonempty_replicas = replicas_;
-  std::erase_if(nonempty_replicas, [](const auto& group_and_replica) {
-    const raft::Raft& raft = group_and_replica.second->raft();
-    return raft.is_empty() || raft.last_applied() == Index{};
-  });
-  if (nonempty_replicas.empty())
-    return done({CallStatus::kRefused, "this node has not applied any entry yet"});
-  const auto totals =
-      std::make_shared<SnapshotBuildTotals>(SnapshotBuildTotals{nonempty_replicas.size()});
-  for (const auto& [group, replica] : nonempty_replicas) {
-    start_snapshot_build(group, [this, totals, done,
-                                 group = group](const Result<SnapshotMetadata>& snapshot) {
-      if (snapshot) {
-        pinned_snapshot_indexes_[group] = snapshot->snapshot.last_included_index;
-        totals->row_count += snapshot->row_count;
-        totals->size_bytes += snapshot->size_bytes;
-      } else if (totals->first_error.empty()) {
-        totals->first_error = "group " + std::to_string(group.value) + ": " + snapshot.error().text;
-      }
-      if (--totals->pending_group_count > 0) return;
-      if (!totals->first_error.empty()) return done({CallStatus::kRefused, totals->first_error});
-      done({CallStatus::kAccepted,
-            "a snapshot of every group was built: " + std::to_string(totals->row_count) +
-                " rows, " + std::to_string(totals->size_bytes) + " bytes"});
-    });
+    remove_newest_snapshot(group);
   }
 }
 
@@ -834,8 +764,7 @@ inline void SnapshotExchange::try_delete_local_replica(GroupId group) {
   const std::optional<raft::Snapshot> empty_snapshot =
       find_replica(group)->begin_replica_deletion();
   if (!empty_snapshot) return;
-  pinned_snapshot_indexes_.erase(group);
-  remove_snapshot_unless_pinned(group);
+  remove_newest_snapshot(group);
   pending_replica_deletions_[group] = {*empty_snapshot};
   install_empty_snapshot(group, *empty_snapshot);
 }

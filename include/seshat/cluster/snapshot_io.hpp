@@ -11,7 +11,6 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
-#include <optional>
 #include <string>
 
 #include "seshat/base/result.hpp"
@@ -28,6 +27,12 @@ struct LogStats {
   Index last_index;
   Index durable_applied_index;   // last entry whose applied changes are on disk
   std::uint64_t size_bytes = 0;  // approximate size of the log's entries
+};
+
+// A group's rows as of one entry. Until `reader` is destroyed, the store keeps overwritten rows.
+struct BuiltSnapshot {
+  SnapshotMetadata metadata;
+  std::shared_ptr<SnapshotReader> reader;  // transfers may share it
 };
 
 // The storage for the logs and snapshots of a node's groups. Only the event loop calls its
@@ -56,18 +61,13 @@ class SnapshotStore {
   // compactions.
   [[nodiscard]] virtual bool should_delete_snapshots() const { return disk_low(); }
 
-  using BuildCallback = std::function<void(Result<SnapshotMetadata>)>;
-  using OpenCallback = std::function<void(Result<std::shared_ptr<SnapshotReader>>)>;
+  using BuildCallback = std::function<void(Result<BuiltSnapshot>)>;
   using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
-  // Builds a snapshot of the group, and stores `membership` in the snapshot. The new snapshot
-  // replaces the previous one, unless the previous one is equally recent.
+  // Builds a snapshot of the group, and stores `membership` in the snapshot.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) = 0;
-  // Returns the group's newest snapshot, which may date from before a restart.
-  [[nodiscard]] virtual std::optional<SnapshotMetadata> newest_snapshot(GroupId group) const = 0;
-  virtual void open_snapshot(GroupId group, Index index, OpenCallback done) = 0;
-  // Removes a snapshot. newest_snapshot() no longer returns it, and its files are deleted after its
-  // last reader is destroyed.
-  virtual void remove_snapshot(GroupId group, Index index) = 0;
+  // Replaces the checkpoint: a copy of all groups on disk, for an administrator. `done` gets its path.
+  virtual void write_checkpoint(std::function<void(Result<std::string>)> done) = 0;
+  virtual void remove_checkpoint() = 0;
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, once all earlier appends and applies have
@@ -76,9 +76,8 @@ class SnapshotStore {
   // may still write the group's term and vote. It must not append entries, apply entries or install
   // another snapshot.
   virtual void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> writer) = 0;
-  // Destroys a snapshot writer and deletes the rows it has received. The work runs on a thread that
-  // may block.
-  virtual void discard_snapshot_writer(std::shared_ptr<SnapshotWriter> writer) = 0;
+  // Releases a snapshot's reader or writer on a thread that may block.
+  virtual void discard(std::shared_ptr<void> reader_or_writer) = 0;
 };
 
 // ---- The network --------------------------------------------------------------------------------

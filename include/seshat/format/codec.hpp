@@ -353,14 +353,6 @@ inline Result<ShardMap> decode_shard_map(std::string_view bytes) {
   return detail::decode_and_validate<proto::ShardMap, ShardMap>(bytes);
 }
 
-inline std::string encode(const SnapshotMetadata& metadata) {
-  return protobuf::encode<proto::SnapshotMetadata>(metadata);
-}
-
-inline Result<SnapshotMetadata> decode_snapshot_metadata(std::string_view bytes) {
-  return detail::decode_and_validate<proto::SnapshotMetadata, SnapshotMetadata>(bytes);
-}
-
 inline std::string encode(const NodeIdentity& identity) {
   return protobuf::encode<proto::NodeIdentity>(identity);
 }

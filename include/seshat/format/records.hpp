@@ -658,7 +658,7 @@ struct GroupStatus {
   Index first_index;  // the first index of the log on disk
   Index last_index;
   std::uint64_t log_size_bytes = 0;       // size of the log on disk
-  Index snapshot_index;                   // last index in the newest snapshot on disk; 0: none
+  Index snapshot_index;                   // last index in the snapshot for other members; 0: none
   bool is_restoring_snapshot = false;     // a snapshot is being received or installed
   std::vector<StateDigest> digests = {};  // hashes of recent writes, oldest first
   bool has_lost_acked_entries = false;  // the replica lost acknowledged entries and is catching up

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/format/snapshot_rows.hpp - the rows of a snapshot, and interfaces to read and write them.
 //
-//   a checkpoint ──> SnapshotReader ── rows ──> network ──> SnapshotWriter ──> new data
+//   a view ──> SnapshotReader ── rows ──> network ──> SnapshotWriter ──> new data
 //
 //   one row:   4 bytes  length of the key, little-endian
 //              4 bytes  length of the value
@@ -36,7 +36,7 @@ struct SnapshotRows {
   bool is_last_chunk = false;
 };
 
-// Reads a complete snapshot from this node's disk. Calls may block, and must not overlap.
+// Reads a snapshot of this node. Calls may block and overlap.
 class SnapshotReader {
  public:
   virtual ~SnapshotReader() = default;

@@ -21,7 +21,6 @@
 #include "seshat/cluster/snapshot_exchange.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/format/records.hpp"
-#include "seshat/kv/replicated_store.hpp"
 #include "seshat/node/cluster_member.hpp"
 #include "seshat/node/disks/guard.hpp"
 #include "seshat/node/divergence_detector.hpp"
@@ -241,7 +240,6 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
   for (const auto& [id, replica] : node.groups.replicas()) {
     const raft::Raft& raft = replica->raft();
     const LogStats log_stats = node.storage.log_stats(id);
-    const auto snapshot = node.storage.newest_snapshot(id);
     GroupStatus& group_status = status.groups.emplace_back();
     group_status.group = id;
     group_status.role = raft.role();
@@ -253,7 +251,7 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
     group_status.last_index = raft.log().last_index();
     group_status.durable_index = raft.durable_index();
     group_status.log_size_bytes = log_stats.size_bytes;
-    if (snapshot) group_status.snapshot_index = snapshot->snapshot.last_included_index;
+    group_status.snapshot_index = node.snapshot_exchange.snapshot_index(id);
     group_status.has_lost_acked_entries = raft.has_forgotten();
     group_status.is_restoring_snapshot = node.snapshot_exchange.has_incoming_snapshot(id);
     node.groups.find(id)->fill_status(group_status);

@@ -34,6 +34,7 @@
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
+#include "seshat/store/compaction/filters.hpp"
 #include "seshat/store/map.hpp"
 #include "seshat/store/options.hpp"
 #include "seshat/store/write_buffer.hpp"
@@ -123,25 +124,25 @@ class CurrentGenerationView final : public OrderedMap {
   std::shared_ptr<const DataGeneration> current_generation_;
 };
 
-// Returns a point-in-time view of the data in `generation`. The view omits changes that are still
+// Returns a point-in-time view of `generation`, or null if it can't be read. The view omits changes that are still
 // in the write-behind buffer. RocksDB keeps overwritten rows while the view exists. Destroying the
-// view may delete files, so do that on a thread that may block. `cleanup_pause_token` comes from
-// EmptiedDatabaseTracker::pause_row_cleanup(). The token keeps compactions from removing the view's
-// rows after a later FLUSHDB.
+// view may delete files, so do that on a thread that may block. Nobody may write to `generation`
+// during the call. `emptied_databases` keeps the view's rows after a later FLUSHDB.
 [[nodiscard]] inline std::shared_ptr<const OrderedMap> point_in_time_view(
-    std::shared_ptr<const DataGeneration> generation,
-    std::shared_ptr<const void> cleanup_pause_token) {
+    std::shared_ptr<const DataGeneration> generation, EmptiedDatabaseTracker& emptied_databases) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct PointInTimeView {
-    std::shared_ptr<const void> cleanup_pause_token;
+    std::shared_ptr<const void> kept_databases;
     std::shared_ptr<const DataGeneration> generation;
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
     ColumnFamilyMap map;
   };
   const ColumnFamilyMap& live_map = generation->stored_rows();
+  const Result<AppliedState> state = detail::read_applied_state(live_map, kAppliedStateRowKey);
+  if (!state) return nullptr;
   auto snapshot = live_map.take_rocksdb_snapshot();
   const auto view = std::make_shared<const PointInTimeView>(
-      PointInTimeView{std::move(cleanup_pause_token), std::move(generation), snapshot,
+      PointInTimeView{emptied_databases.keep_databases_of(*state), std::move(generation), snapshot,
                       live_map.view_at_snapshot(*snapshot)});
   return {view, &view->map};
 }

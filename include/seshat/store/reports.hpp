@@ -23,7 +23,6 @@
 #include "seshat/store/database.hpp"
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
-#include "seshat/store/options.hpp"
 #include "seshat/store/storage.hpp"
 
 namespace seshat {
@@ -103,6 +102,13 @@ class SharedStoreStats {
   }
   void increment(std::uint64_t StoreStats::* counter) {
     update([=](StoreStats& stats) { ++(stats.*counter); });
+  }
+  void count_built_snapshot(std::uint64_t duration_us) {
+    update([=](StoreStats& stats) {
+      ++stats.built_snapshot_count;
+      stats.last_snapshot_build_duration_ms = duration_us / 1000;
+      stats.snapshot_build_durations.add(duration_us);
+    });
   }
   // Returns a copy of the counters.
   [[nodiscard]] StoreStats current_stats() const {

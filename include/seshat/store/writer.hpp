@@ -135,6 +135,16 @@ class WriteBehindFlusher {
   // no half-written flush. Returns false if cancel_waits() ended the wait.
   [[nodiscard]] bool flush_and_wait(StoreGroup& group,
                                     const std::function<void()>& run_while_paused);
+  // Returns a view of all that `group` has applied, or null after a read error or cancel_waits().
+  [[nodiscard]] std::shared_ptr<const OrderedMap> flush_and_take_view(StoreDatabase& database,
+                                                                      StoreGroup& group) {
+    std::shared_ptr<const OrderedMap> view;
+    const bool is_flushed = flush_and_wait(group, [&] {
+      view = point_in_time_view(group.applied_data.current_generation(),
+                                *database.column_families_of(group.id).emptied_database_tracker);
+    });
+    return is_flushed ? view : nullptr;
+  }
   // Waits up to 10 seconds until the rows of the group's deleted collections are removed. The wait
   // is limited because clients may keep deleting collections. Call this function after
   // flush_and_wait().

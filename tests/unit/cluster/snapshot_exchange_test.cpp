@@ -192,9 +192,8 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   [[nodiscard]] std::size_t logged(std::string_view text) { return lines_.count(text); }
   // Where the snapshot that is kept ends.
   [[nodiscard]] std::optional<Index> kept() {
-    const auto newest = store_->newest_snapshot(kData);
-    if (!newest) return std::nullopt;
-    return newest->snapshot.last_included_index;
+    const Index index = exchange_->snapshot_index(kData);
+    return index == Index{} ? std::nullopt : std::optional(index);
   }
 
   // Virtual time goes on when nothing else happens.
@@ -369,7 +368,7 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   std::size_t next_key_ = 0;
 };
 
-// Directories that were made to build a snapshot in.
+// Directories that were made to write a checkpoint in. Snapshots are built on the same thread.
 class Builds {
  public:
   explicit Builds(MemoryDisk& disk) {
@@ -403,13 +402,10 @@ class Builds {
   std::set<std::string> begun_;
 };
 
-// Of the snapshot that is kept, every file named so becomes what `change` makes of it.
-void change_kept(MemoryDisk& disk, const std::string& extension,
-                 const std::function<std::string(std::string)>& change) {
-  for (const std::string& file : disk.files()) {
-    if (file.find("/snapshots/1-") == std::string::npos || !file.ends_with(extension)) continue;
-    disk.set_content(file, change(disk.content(file)));
-  }
+bool has_checkpoint(const MemoryDisk& disk) {
+  return std::ranges::any_of(disk.files(), [](const std::string& file) {
+    return file.find("/snapshots/checkpoint/") != std::string::npos;
+  });
 }
 
 }  // namespace
@@ -520,8 +516,10 @@ TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is b
   site.outgrow(Index{30});
   REQUIRE(site.pass_until([&] { return site.store().data_size_bytes(kData) > 2 * kMegabyte; }));
   builds.gate.close();
-  site.add_follower();
+  site.exchange().snapshot_all_groups([](const CallReply&) {});
   CHECK(site.pass_until([&] { return builds.count() == 1; }));
+  site.add_follower();
+  CHECK(site.pass_until([&] { return site.raft().peers().front().needs_snapshot; }));
   const Index built = site.last_index();
   site.write(40, 50 * kKilobyte);
   site.pass(1'000);
@@ -564,55 +562,18 @@ TEST_CASE("a snapshot that an administrator asked for stays; those for members g
   site.offered.does(Offered::Does::kTake);
   site.write(20, 100);
   site.outgrow(Index{10});
-  SECTION("one that failed counts for nothing") {
-    builds.fail(true);
-    CHECK(site.snapshot_all_groups().status == CallStatus::kRefused);
-    builds.fail(false);
-    site.add_follower();
-    REQUIRE(site.pass_until([&] { return !site.offered.indexes().empty(); }));
-    CHECK(site.pass_until([&] { return !site.kept(); }));
-  }
-  SECTION("another one than it asked for goes") {
-    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
-    const Index asked = *site.kept();
-    site.write(20, 100);
-    site.outgrow(asked);
-    site.add_follower();
-    REQUIRE(site.pass_until([&] { return !site.offered.indexes().empty(); }));
-    CHECK(site.offered.indexes().front() > asked);
-    CHECK(site.pass_until([&] { return !site.kept(); }));
-  }
-  SECTION("the one that it asked for goes when the disk is low") {
-    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
-    disk.set_free_space(100 << 20);
-    CHECK(site.pass_until([&] { return !site.kept(); }));
-  }
-  SECTION("the one that it asked for stays, however long nobody uses it") {
-    CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
-    const auto asked = site.kept();
-    site.pass(150'000);
-    CHECK(site.kept() == asked);
-  }
-}
-
-TEST_CASE("a member that waits gets the snapshot that is built for an administrator",
-          "[snapshot][exchange][waits]") {
-  MemoryDisk disk;
-  Builds builds(disk);
-  Site site(disk, every_entry());
-  site.lead();
-  site.write(20, 100);
-  site.outgrow(Index{10});
-  builds.gate.close();
-  bool taken = false;
-  site.exchange().snapshot_all_groups([&](const CallReply&) { taken = true; });
-  REQUIRE(site.pass_until([&] { return builds.count() == 1; }));
+  builds.fail(true);
+  CHECK(site.snapshot_all_groups().status == CallStatus::kRefused);
+  CHECK_FALSE(has_checkpoint(disk));
+  builds.fail(false);
+  CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
   site.add_follower();
-  site.pass(2'000);
-  builds.gate.open();
-  REQUIRE(site.pass_until([&] { return taken && !site.offered.indexes().empty(); }));
-  site.pass(1'000);
-  CHECK(builds.count() == 1);
+  REQUIRE(site.pass_until([&] { return !site.offered.indexes().empty(); }));
+  CHECK(site.pass_until([&] { return !site.kept(); }));
+  site.pass(150'000);
+  CHECK(has_checkpoint(disk));
+  disk.set_free_space(100 << 20);
+  CHECK(site.pass_until([&] { return !has_checkpoint(disk); }));
 }
 
 TEST_CASE("a snapshot that nobody uses goes after a while", "[snapshot][exchange][waits]") {
@@ -626,6 +587,7 @@ TEST_CASE("a snapshot that nobody uses goes after a while", "[snapshot][exchange
     site.add_follower();
     REQUIRE(site.pass_until([&] { return site.offered.indexes().size() > 1; }));
     CHECK(site.kept());
+    CHECK(site.store().stats().built_snapshot_count == 1);
     site.follower_is_up = false;
     site.pass(30'000);
     CHECK(site.kept());
@@ -650,23 +612,9 @@ TEST_CASE("a snapshot that nobody uses goes after a while", "[snapshot][exchange
     site.pass(60'000);
     CHECK(site.pass_until([&] { return site.offered.received() != 0; }));
   }
-  SECTION("it was there at the start") {
-    {
-      Site site(disk, every_entry());
-      site.lead();
-      site.write(20, 100);
-      CHECK(site.snapshot_all_groups().status == CallStatus::kAccepted);
-    }
-    Site site(disk, every_entry());
-    CHECK(site.kept());
-    site.pass(50'000);
-    CHECK(site.kept());
-    site.pass(20'000);
-    CHECK_FALSE(site.kept());
-  }
 }
 
-TEST_CASE("a snapshot whose files are damaged is given up, and a new one is sent",
+TEST_CASE("a snapshot that can't be read is given up, and a new one is sent",
           "[snapshot][exchange][waits]") {
   MemoryDisk disk;
   Site site(disk, every_entry());
@@ -674,32 +622,27 @@ TEST_CASE("a snapshot whose files are damaged is given up, and a new one is sent
   site.lead();
   site.write(200, kKilobyte);
   site.outgrow(Index{100});
+  REQUIRE(site.snapshot_all_groups().status == CallStatus::kAccepted);  // flushes the memtables
   site.add_follower();
   REQUIRE(site.pass_until([&] { return !site.offered.indexes().empty(); }));
-  SECTION("it can't be opened") {
-    change_kept(disk, "/CURRENT", [](const std::string&) { return std::string("nothing\n"); });
-  }
-  SECTION("its rows can't be read") {
-    change_kept(disk, ".sst", [](std::string table) {
-      for (std::size_t at = 0; at < table.size() / 2; ++at) table[at] ^= 0x55;
-      return table;
-    });
-  }
+  disk.flip_data_tables();
   site.offered.does(Offered::Does::kTake);
+  CHECK(site.pass_until([&] { return !site.kept(); }));
+  disk.flip_data_tables();
   CHECK(site.pass_until([&] { return site.offered.received() > 0; }));
 }
 
 // It would be sent in the term of another leader.
-TEST_CASE("a node that loses its leadership while it opens a snapshot does not send it",
+TEST_CASE("a node that loses its leadership while it builds a snapshot does not send it",
           "[snapshot][exchange][waits]") {
   MemoryDisk disk;
   Site site(disk, never_by_size());
   site.lead();
   site.add_follower();
-  (void)site.snapshot_all_groups();
   site.exchange().send_snapshot(kData, kFollower);
   SECTION("it lost it") {
     site.lose_leadership();
+    REQUIRE(site.pass_until([&] { return site.kept().has_value(); }));
     CHECK(site.offered.indexes().empty());
   }
   SECTION("it still leads") {

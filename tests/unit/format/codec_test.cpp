@@ -306,7 +306,9 @@ TEST_CASE("rare records come back with their longest texts", "[codec]") {
   const SnapshotMetadata metadata{
       GroupId{1}, {Index{9}, Term{2}, joint(), Index{3}}, membership(), 4, 5, 6, ~7ULL};
   CHECK(*codec::decode_node_identity(codec::encode(identity)) == identity);
-  CHECK(*codec::decode_snapshot_metadata(codec::encode(metadata)) == metadata);
+  const std::string bytes = protobuf::encode<proto::SnapshotMetadata>(metadata);
+  CHECK(*codec::detail::decode_and_validate<proto::SnapshotMetadata, SnapshotMetadata>(bytes) ==
+        metadata);
 }
 
 TEST_CASE("membership and shard map come back", "[codec]") {

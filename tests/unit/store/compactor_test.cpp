@@ -209,6 +209,25 @@ TEST_CASE("on a low disk, the space of a single deleted key returns", "[store]")
   CHECK(rows.estimate().table_bytes < before_bytes - 900);
 }
 
+TEST_CASE("under a view, rows that are newer than the view are freed, and older ones after it",
+          "[store]") {
+  Rows rows;
+  rows.enable_blob_files();
+  rows.disk.set_free_space(1000 * kMb);
+  const auto settles_below = [&](std::uint64_t bytes) {
+    return eventually([&] {
+      return !rows.compactor.run_compaction_round() && rows.estimate().file_bytes() < bytes;
+    });
+  };
+  rows.write(0, 400, 100'000);
+  auto view = point_in_time_view(rows.group().applied_data.current_generation(),
+                                 *rows.database.column_families_of(kData).emptied_database_tracker);
+  for (int i = 0; i < 2; ++i) rows.write(0, 400, 100'000);
+  REQUIRE(settles_below(90 * kMb));  // a compactor that ignores the view never settles
+  view.reset();
+  CHECK(settles_below(50 * kMb));
+}
+
 TEST_CASE("a compaction that could fill the disk does not begin, and says why", "[store]") {
   Rows rows;
   rows.write(0, 1000, 1000);

@@ -89,12 +89,24 @@ TEST_CASE("compactions remove the rows of a database that was emptied, and no ot
 TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "[store]") {
   EmptiedDatabaseTracker databases;
   databases.update_from_durable_state(AppliedState{});
-  auto hold = databases.pause_row_cleanup();
-  databases.update_from_durable_state(emptied());
-  CHECK_FALSE(removes(databases, value_row(1)));
+  auto hold = databases.keep_databases_of(AppliedState{});
+  AppliedState state = emptied();
+  state.databases[20].storage_number = state.next_storage_number++;
+  databases.update_from_durable_state(state);
+  const std::uint32_t number = GENERATE(1U, DatabaseStates::initial_storage_number(20));
+  CHECK_FALSE(removes(databases, value_row(number)));
   hold.reset();
-  databases.update_from_durable_state(emptied());
-  CHECK(removes(databases, value_row(1)));
+  CHECK(removes(databases, value_row(number)));
+}
+
+TEST_CASE("a frozen state keeps no rows of a database that was filled after it", "[store]") {
+  EmptiedDatabaseTracker databases;
+  const auto hold = databases.keep_databases_of(AppliedState{});
+  AppliedState state = emptied();
+  state.databases[1].storage_number = state.next_storage_number++;
+  databases.update_from_durable_state(state);
+  CHECK(removes(databases, value_row(kStandardDatabaseCount)));
+  CHECK_FALSE(removes(databases, value_row(kStandardDatabaseCount + 1)));
 }
 
 TEST_CASE("dead rows disappear from tables on disk", "[store]") {

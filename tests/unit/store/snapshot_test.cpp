@@ -38,19 +38,18 @@ std::vector<raft::Entry> log_of(std::uint64_t first, std::uint64_t last, const s
   return log;
 }
 
-Result<SnapshotMetadata> build(Store& store, GroupId group = kData) {
-  std::promise<Result<SnapshotMetadata>> done;
+Result<BuiltSnapshot> build(Store& store, GroupId group = kData) {
+  std::promise<Result<BuiltSnapshot>> done;
   ClusterMembership membership;
   membership.cluster_id = "0123";
   store.build_snapshot(group, membership,
-                       [&](Result<SnapshotMetadata> built) { done.set_value(std::move(built)); });
+                       [&](Result<BuiltSnapshot> built) { done.set_value(std::move(built)); });
   return done.get_future().get();
 }
 
-Result<std::shared_ptr<SnapshotReader>> open_reader(Store& store, Index index,
-                                                    GroupId group = kData) {
-  std::promise<Result<std::shared_ptr<SnapshotReader>>> done;
-  store.open_snapshot(group, index, [&](auto opened) { done.set_value(std::move(opened)); });
+Result<std::string> checkpoint(Store& store) {
+  std::promise<Result<std::string>> done;
+  store.write_checkpoint([&](Result<std::string> path) { done.set_value(std::move(path)); });
   return done.get_future().get();
 }
 
@@ -71,12 +70,10 @@ Sent take(Store& store, std::size_t chunk_size_bytes, GroupId group = kData) {
   const auto built = build(store, group);
   INFO((built ? "" : built.error().text));
   REQUIRE(built);
-  Sent sent{*built, {}};
-  const auto reader = open_reader(store, built->snapshot.last_included_index, group);
-  REQUIRE(reader);
+  Sent sent{built->metadata, {}};
   std::string after;
   for (bool last = false; !last;) {
-    auto rows = (*reader)->read(after, chunk_size_bytes);
+    auto rows = built->reader->read(after, chunk_size_bytes);
     REQUIRE(rows);
     last = rows->is_last_chunk;
     after = rows->last_key;
@@ -122,6 +119,18 @@ std::string on_disk(Store& store, const std::string& key) {
   std::string value;
   read_disk(store, kData, [&](const OrderedMap& map) { value = value_in(map, key); });
   return value;
+}
+
+// Counts the rows that contain `text`, also those of emptied databases.
+std::size_t rows_with(Store& store, std::string_view text) {
+  std::size_t count = 0;
+  read_disk(store, kData, [&](const OrderedMap& map) {
+    (void)map.scan("", "\xff", [&](std::string_view, std::string_view value) {
+      count += value.find(text) != value.npos ? 1 : 0;
+      return true;
+    });
+  });
+  return count;
 }
 
 std::size_t files_below(const MemoryDisk& disk, const std::string& part) {
@@ -187,17 +196,14 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
   const auto log = log_of(1, 100, "old");
   node.append(kData, write(1, log));
   node.apply(kData, log);
-  CHECK_FALSE(node->newest_snapshot(kData));
   const auto built = build(*node);
   REQUIRE(built);
-  CHECK(built->group == kData);
-  CHECK(built->snapshot == raft::Snapshot{Index{100}, Term{1}, kThree, Index{3}});
-  CHECK(built->membership.cluster_id == "0123");
-  CHECK(built->row_count == 100);  // 99 values, and where it stands
-  CHECK(*node->newest_snapshot(kData) == *built);
+  CHECK(built->metadata.group == kData);
+  CHECK(built->metadata.snapshot == raft::Snapshot{Index{100}, Term{1}, kThree, Index{3}});
+  CHECK(built->metadata.membership.cluster_id == "0123");
+  CHECK(built->metadata.row_count == 100);  // 99 values, and where it stands
   CHECK(node->stats().built_snapshot_count == 1);
-  const auto reader = open_reader(*node, Index{100});
-  REQUIRE(reader);
+  CHECK(files_below(disk, "/snapshots/") == 0);
 
   const auto more = log_of(101, 200, "later");
   node.append(kData, write(2, more));
@@ -206,7 +212,7 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
   std::uint64_t checksum = kFnv1aOffsetBasis;
   std::string after;
   for (bool last = false; !last;) {
-    const auto chunk = (*reader)->read(after, 500);
+    const auto chunk = built->reader->read(after, 500);
     REQUIRE(chunk);
     checksum = fnv1a(chunk->rows, checksum);
     std::string_view left = chunk->rows;
@@ -218,149 +224,62 @@ TEST_CASE("a snapshot holds the state as of one entry, whatever comes after", "[
     after = chunk->last_key;
     last = chunk->is_last_chunk;
   }
-  CHECK(rows == built->row_count);
-  CHECK(checksum == built->checksum);
-  CHECK(*(*reader)->read("", 500)->rows.data() == 1);  // from the beginning once more
+  CHECK(rows == built->metadata.row_count);
+  CHECK(checksum == built->metadata.checksum);
+  CHECK(*built->reader->read("", 500)->rows.data() == 1);  // from the beginning once more
 }
 
-TEST_CASE("a snapshot as of the same entry is not built twice; a newer one replaces it",
-          "[store][snapshot]") {
+TEST_CASE("a snapshot has the same rows after FLUSHALL and compactions", "[store][snapshot]") {
   MemoryDisk disk;
   Node node(disk);
-  const auto log = log_of(1, 20, "v");
-  node.append(kData, write(1, log));
-  node.apply(kData, {log.begin(), log.begin() + 10});
-  const auto first = build(*node);
-  REQUIRE(first);
-  CHECK(*build(*node) == *first);
-  auto reader = open_reader(*node, Index{10});
-  REQUIRE(reader);
-  node.apply(kData, {log.begin() + 10, log.end()});
-  REQUIRE(build(*node));
-  CHECK(node->newest_snapshot(kData)->snapshot.last_included_index == Index{20});
-  CHECK_FALSE(open_reader(*node, Index{10}));  // but whoever reads it goes on
-  CHECK((*reader)->read("", 1 << 20)->is_last_chunk);
-  CHECK(files_below(disk, "/snapshots/1-00000000000000000010/") > 0);
-  *reader = nullptr;
-  CHECK(files_below(disk, "/snapshots/1-00000000000000000010/") == 0);
-  CHECK(files_below(disk, "removing") == 0);
-  node->remove_snapshot(kData, Index{20});
-  CHECK(eventually([&] { return !node->newest_snapshot(kData); }));
-  CHECK(eventually([&] { return files_below(disk, "/snapshots/") == 0; }));
+  Operation flush;
+  flush.type = OperationType::kCommand;
+  flush.time_ms = 1'000;
+  flush.arguments = {"FLUSHALL"};
+  const auto apply = [&](const std::vector<raft::Entry>& log) {
+    node.append(kData, write(log.front().index.value, log));
+    node.apply(kData, log);
+  };
+  apply(log_of(1, 50, "flushed"));
+  apply({entry(1, 51, codec::encode(flush))});
+  apply(log_of(52, 60, "kept"));
+  const Sent before = take(*node, 100);
+  CHECK(before.metadata.row_count < 20);
+  const auto built = build(*node);
+  REQUIRE(built);
+  apply({entry(1, 61, codec::encode(flush))});
+  std::promise<void> compacted;
+  node->reclaim_disk_space([&](const Result<void>&) { compacted.set_value(); });
+  compacted.get_future().get();
+  CHECK(fnv1a(built->reader->read("", 1 << 20)->rows) == before.metadata.checksum);
+
+  MemoryDisk other_disk;
+  Node follower(other_disk);
+  follower->install_snapshot(kData, receive(*follower, before));
+  REQUIRE(follower.listener.wait_installed(kData, 1));
+  CHECK(rows_with(*follower, "kept") == 9);
+  CHECK(rows_with(*follower, "flushed") == 0);
 }
 
-TEST_CASE("what is as new as the kept snapshot costs no checkpoint", "[store][snapshot]") {
+TEST_CASE("a snapshot that meets a damaged table fails, and reports it", "[store][snapshot]") {
   MemoryDisk disk;
-  std::atomic<bool> begun{false};
   Node node(disk);
-  const auto log = log_of(1, 20, "v");
+  const auto log = log_of(1, 200, std::string(1000, 'v'));
   node.append(kData, write(1, log));
   node.apply(kData, log);
-  const auto first = build(*node);
-  REQUIRE(first);
-  disk.set_hook([&](DiskOperation, const std::string& path) {
-    if (path.find("/snapshots/building-") != std::string::npos) begun = true;
-    return rocksdb::IOStatus::OK();
-  });
-  CHECK(*build(*node) == *first);
-  CHECK_FALSE(begun);
+  REQUIRE(checkpoint(*node));  // which flushes the memtables
+  const auto built = build(*node);
+  REQUIRE(built);
+  disk.flip_data_tables();
+  CHECK_FALSE(built->reader->read("", 1 << 20));
+  CHECK_FALSE(build(*node));
+  CHECK(node->stats().damaged_read_count > 0);
 }
 
-TEST_CASE("a snapshot that is removed is not the newest any more, whatever the disk is busy with",
-          "[store][snapshot]") {
-  MemoryDisk disk;
-  Gate gate;
-  Node node(disk);
-  const auto log = log_of(1, 20, "v");
-  node.append(kData, write(1, log));
-  node.apply(kData, {log.begin(), log.begin() + 10});
-  REQUIRE(build(*node));
-  node.apply(kData, {log.begin() + 10, log.end()});
-  disk.set_hook([&](DiskOperation, const std::string& path) {
-    if (path.find("/snapshots/building-") != std::string::npos) gate.pass();
-    return rocksdb::IOStatus::OK();
-  });
-  gate.close();
-  std::promise<bool> built;
-  node->build_snapshot(kData, {}, [&](auto result) { built.set_value(bool(result)); });
-  node->remove_snapshot(kData, Index{10});
-  CHECK_FALSE(node->newest_snapshot(kData));
-  CHECK_FALSE(open_reader(*node, Index{10}));
-  gate.open();
-  CHECK(built.get_future().get());
-}
-
-TEST_CASE("a snapshot is built beside one of the same entry that is removed and still read",
-          "[store][snapshot]") {
-  const TemporaryDir dir;
-  Listener listener;
-  KeyValueStateMachine machine;
-  {
-    auto store = Store::open(options_for(dir / "data"));
-    REQUIRE((store && (*store)->restore(kData, machine)));
-    (*store)->start(listener);
-    const auto log = log_of(1, 10, "v");
-    (*store)->append(kData, write(1, log));
-    REQUIRE(listener.wait_synced(kData, 1));
-    (*store)->apply(kData, log, {});
-    REQUIRE(listener.wait_applied(kData, Index{10}));
-    REQUIRE(build(**store));
-    auto old = open_reader(**store, Index{10});
-    REQUIRE(old);
-    (*store)->remove_snapshot(kData, Index{10});
-    const auto again = build(**store);
-    INFO((again ? "" : again.error().text));
-    REQUIRE(again);
-    CHECK((*old)->read("", 1 << 20));
-    *old = nullptr;
-    CHECK(open_reader(**store, Index{10}));
-  }
-  auto store = Store::open(options_for(dir / "data"));
-  REQUIRE((store && (*store)->restore(kData, machine)));
-  REQUIRE((*store)->newest_snapshot(kData));
-  (*store)->start(listener);
-  CHECK(open_reader(**store, Index{10}));
-}
-
-TEST_CASE("a kept snapshot that lost rows can't be read to its end", "[store][snapshot]") {
-  MemoryDisk disk;
-  {
-    Node node(disk);
-    const auto log = log_of(1, 100, "v");
-    node.append(kData, write(1, log));
-    node.apply(kData, log);
-    REQUIRE(build(*node));
-  }
-  const auto read_all = [&](std::size_t chunk_size_bytes, std::size_t again_at) {
-    Node node(disk);
-    const auto reader = open_reader(*node, Index{100});
-    REQUIRE(reader);
-    std::string after;
-    std::vector<std::string> keys;
-    for (;;) {
-      const auto rows = (*reader)->read(after, chunk_size_bytes);
-      if (!rows) return rows.error().text;
-      keys.push_back(after = rows->last_key);
-      if (rows->is_last_chunk) return std::string();
-      if (keys.size() == again_at) after = keys[again_at / 2];  // as after a broken connection
-    }
-  };
-  CHECK(read_all(200, 8).empty());
-  const std::string file = "/data/snapshots/1-00000000000000000100/metadata";
-  auto metadata = codec::decode_snapshot_metadata(disk.content(file));
-  REQUIRE(metadata);
-  ++metadata->row_count;
-  disk.set_content(file, codec::encode(*metadata));
-  CHECK_THAT(read_all(200, 0), ContainsSubstring("have changed since it was built"));
-  CHECK_THAT(read_all(200, 8), ContainsSubstring("have changed since it was built"));
-}
-
-TEST_CASE("the write-ahead log that a checkpoint links is synced before the snapshot has its name",
-          "[store][snapshot]") {
+TEST_CASE("the write-ahead log that a checkpoint links is synced", "[store][snapshot]") {
   MemoryDisk disk;
   std::atomic<bool> linked{false};
   std::atomic<bool> synced{false};
-  std::atomic<bool> synced_in_time{false};
   Node node(disk);
   const auto log = log_of(1, 10, "v");
   node.append(kData, write(1, log));
@@ -372,12 +291,11 @@ TEST_CASE("the write-ahead log that a checkpoint links is synced before the snap
         path.find("/rocksdb/") != std::string::npos && path.ends_with(".log")) {
       synced = true;
     }
-    if (in_build && path.ends_with("/metadata")) synced_in_time = synced.load();
     return rocksdb::IOStatus::OK();
   });
-  REQUIRE(build(*node));
+  REQUIRE(checkpoint(*node));
   CHECK(linked);
-  CHECK(synced_in_time);
+  CHECK(synced);
 }
 
 TEST_CASE("many cuts wait as one piece of work for the disk, and a build not behind each",
@@ -398,7 +316,7 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   });
   gate.close();
   std::promise<bool> built;
-  node->build_snapshot(kData, {}, [&](auto result) { built.set_value(bool(result)); });
+  node->write_checkpoint([&](auto result) { built.set_value(bool(result)); });
   REQUIRE(eventually([&] { return reached.load(); }));
   for (std::uint64_t to = 10; to <= 90; to += 10) {
     node->compact_log(kData, Index{to});
@@ -410,11 +328,10 @@ TEST_CASE("many cuts wait as one piece of work for the disk, and a build not beh
   CHECK(node->stats().log_space_reclaim_count == 1);
 }
 
-TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[store][snapshot]") {
+TEST_CASE("a checkpoint is a database, which stays until the next start", "[store][snapshot]") {
   const TemporaryDir dir;
   Listener listener;
   KeyValueStateMachine machine;
-  SnapshotMetadata built;
   {
     auto store = Store::open(options_for(dir / "data"));
     REQUIRE((store && (*store)->restore(kData, machine)));
@@ -424,9 +341,13 @@ TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[s
     REQUIRE(listener.wait_synced(kData, 1));
     (*store)->apply(kData, log, {});
     REQUIRE(listener.wait_applied(kData, Index{10}));
-    built = *build(**store);
+    REQUIRE(checkpoint(**store));
+    CHECK(*checkpoint(**store) == dir / "data/snapshots/checkpoint");
   }
   const std::string snapshots = dir / "data/snapshots";
+  std::vector<std::string> families;
+  CHECK(rocksdb::DB::ListColumnFamilies({}, snapshots + "/checkpoint", &families).ok());
+  CHECK(has(families, "data_kv"));
   for (const char* name :
        {"building-4/checkpoint", "incoming-5", "removing-1-1", "1-00000000000000000009"}) {
     std::filesystem::create_directories(snapshots + "/" + name);
@@ -434,18 +355,10 @@ TEST_CASE("the newest snapshot is there after a restart, and litter is not", "[s
   }
   auto store = Store::open(options_for(dir / "data"));
   REQUIRE((store && (*store)->restore(kData, machine)));
-  CHECK(*(*store)->newest_snapshot(kData) == built);
-  std::size_t left = 0;
-  for (const auto& found : std::filesystem::directory_iterator(snapshots)) {
-    CHECK(found.path().filename() == "1-00000000000000000010");
-    ++left;
-  }
-  CHECK(left == 1);
-  (*store)->start(listener);
-  CHECK(open_reader(**store, Index{10}));
+  CHECK(std::filesystem::is_empty(snapshots));
 }
 
-TEST_CASE("serving goes on while a snapshot is built", "[store][snapshot]") {
+TEST_CASE("serving goes on while a checkpoint is written", "[store][snapshot]") {
   MemoryDisk disk;
   Gate gate;
   std::atomic<bool> reached{false};
@@ -462,14 +375,13 @@ TEST_CASE("serving goes on while a snapshot is built", "[store][snapshot]") {
   });
   gate.close();
   std::promise<bool> built;
-  node->build_snapshot(kData, {}, [&](auto result) { built.set_value(bool(result)); });
+  node->write_checkpoint([&](auto result) { built.set_value(bool(result)); });
   REQUIRE(eventually([&] { return reached.load(); }));
   const auto more = log_of(11, 20, "w");
   node.append(kData, write(2, more));
   node.apply(kData, more);
   CHECK(value_in(node->nonblocking_view(kData), "k20") == "w");
   CHECK(on_disk(*node, "k11") == "w");
-  CHECK_FALSE(node->newest_snapshot(kData));
   gate.open();
   CHECK(built.get_future().get());
 }
@@ -670,7 +582,6 @@ TEST_CASE("readers beside an install see the old state or the new one", "[store]
         (*store)->fetch(kData, raft::Fetch{NodeId{2}, Index{2}, 1 << 20, Index{9}});
         (void)(*store)->log_stats(kData);
         (void)(*store)->stats();
-        (void)(*store)->newest_snapshot(kData);
       }
     });
   }
@@ -692,7 +603,6 @@ namespace {
 
 struct Life {
   bool old_applied = false;  // all of this was promised while the power was on
-  bool built = false;
   bool installed = false;
   bool appended = false;
 };
@@ -705,8 +615,7 @@ Life live(MemoryDisk& disk, const Sent& sent) {
   node.append(kData, write(1, log, raft::HardState{Term{8}, NodeId{3}, Index{}}));
   life.old_applied = !disk.is_off();
   node.apply(kData, {log.begin(), log.begin() + 10});
-  REQUIRE(build(*node));
-  life.built = !disk.is_off();
+  REQUIRE(checkpoint(*node));
   node->install_snapshot(kData, receive(*node, sent));
   REQUIRE(node.listener.wait_installed(kData, 1));
   life.installed = !disk.is_off();
@@ -737,20 +646,9 @@ void check_after(MemoryDisk& disk, const Life& life) {
     CHECK(on_disk(*node, "k50") == "(none)");
     if (life.old_applied) CHECK(node->log_stats(kData).last_index == Index{20});
   }
-  CHECK(files_below(disk, "/snapshots/incoming-") == 0);
-  CHECK(files_below(disk, "/snapshots/building-") == 0);
-  CHECK(files_below(disk, "/snapshots/removing-") == 0);
+  CHECK(files_below(disk, "/snapshots/") == 0);
   const auto families = families_on(disk);
   CHECK(families.size() == store_detail::kColumnFamilyNames.size());
-  const auto kept = node->newest_snapshot(kData);
-  if (life.built) CHECK(kept);
-  if (kept) {
-    const auto reader = open_reader(*node, kept->snapshot.last_included_index);
-    REQUIRE(reader);
-    const auto rows = (*reader)->read("", 1 << 20);
-    REQUIRE(rows);
-    CHECK(fnv1a(rows->rows) == kept->checksum);
-  }
 }
 
 }  // namespace
@@ -802,7 +700,7 @@ TEST_CASE("a kill at any moment of an install leaves the old state or the new on
     disk.set_hook([](DiskOperation, const std::string&) { return rocksdb::IOStatus::OK(); });
   }
   REQUIRE(killed.size() > 10);
-  for (const auto& each : killed) check_after(each->disk, Life{true, false, false, false});
+  for (const auto& each : killed) check_after(each->disk, Life{true, false, false});
 }
 
 }  // namespace seshat::snapshot_test

@@ -54,8 +54,9 @@ constexpr std::uint64_t kHourMs = 3'600'000;
 // By asking for a snapshot, which has to have all of it.
 Result<SnapshotMetadata> write_out(Node& node) {
   std::promise<Result<SnapshotMetadata>> built;
-  node->build_snapshot(
-      kData, {}, [&](Result<SnapshotMetadata> result) { built.set_value(std::move(result)); });
+  node->build_snapshot(kData, {}, [&](const Result<BuiltSnapshot>& result) {
+    built.set_value(result ? Result<SnapshotMetadata>(result->metadata) : result.error());
+  });
   return built.get_future().get();
 }
 

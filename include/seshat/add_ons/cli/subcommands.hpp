@@ -52,8 +52,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .summary = "show the state of every node",
      .details =
          "LAG is the number of committed log entries that a node has not applied yet. LOG and\n"
-         "LOG-SIZE describe its log, SNAPSHOT is the index of its newest snapshot. For nodes that\n"
-         "are down, the last known values are shown. With many shards, each node has one line\n"
+         "LOG-SIZE describe its log, SNAPSHOT is the index of a snapshot in transit. For nodes\n"
+         "that are down, the last known values are shown. With many shards, a node has one line\n"
          "with their sums, and LEADS is the number of shards that it leads. The nodes'\n"
          "releases and leader priorities are shown if they differ."},
     {.name = "shards",
@@ -158,7 +158,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .summary = "build a snapshot of all data on the node that is asked",
      .details =
          "Clients are still served. The snapshot shares files with the database, so it needs\n"
-         "little disk space at first.",
+         "little disk space at first. It is a RocksDB checkpoint in snapshots/checkpoint. It\n"
+         "stays until the next snapshot, compaction on request, restart or shortage of space.",
      .success_message = "a snapshot of every group was built"},
     {.name = "compact",
      .resp_command = "SESHAT.COMPACT",

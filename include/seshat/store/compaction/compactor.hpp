@@ -54,7 +54,7 @@ class StoreCompactor {
  public:
   using DoneCallback = std::function<void(Result<void>)>;
 
-  // Creates a compactor for `groups`. `has_checkpoint` returns whether a snapshot has hard links to
+  // Creates a compactor for `groups`. `has_checkpoint` returns whether a checkpoint has hard links to
   // table files. In that case, deleting those files would free no space.
   StoreCompactor(StoreDatabase& database, const StoreGroups& groups,
                  std::function<bool()> has_checkpoint)
@@ -114,6 +114,10 @@ class StoreCompactor {
   // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_compaction_round() {
     database_.disk_space().measure_free_space();
+    // A view of any group keeps the old rows of all groups, because they share one RocksDB.
+    had_open_view_ = false;
+    for (const StoreGroup& group : groups_)
+      had_open_view_ = had_open_view_ || !storage_numbers_of(group).of_views.empty();
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
@@ -155,6 +159,8 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
+    // The dead bytes that the last full compaction could not free, because a view was open.
+    std::uint64_t pinned_dead_bytes = 0;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool has_flushed_before_compaction = true;
@@ -171,6 +177,10 @@ class StoreCompactor {
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
   [[nodiscard]] GroupCompactionState& compaction_state_of(const StoreGroup& group) {
     return compaction_state_by_group_[group.id.value];
+  }
+  [[nodiscard]] EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers_of(
+      const StoreGroup& group) const {
+    return database_.column_families_of(group.id).emptied_database_tracker->storage_numbers();
   }
   // Estimates one shard's share of a RocksDB counter. RocksDB keeps only a total for all shards.
   [[nodiscard]] std::uint64_t rocksdb_counter_per_shard(rocksdb::Tickers counter) const {
@@ -238,6 +248,7 @@ class StoreCompactor {
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
     group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
+    group_state.pinned_dead_bytes = had_open_view_ ? group_state.dead_bytes_estimate.dead_bytes : 0;
     return false;
   }
 
@@ -283,9 +294,8 @@ class StoreCompactor {
   void update_dead_bytes_estimate(StoreGroup& group) {
     const std::shared_ptr<const DataGeneration> generation =
         group.applied_data.current_generation();
-    const DeadBytesEstimate estimate = estimate_dead_bytes(
-        db(), generation->column_family(),
-        database_.column_families_of(group.id).emptied_database_tracker->storage_numbers());
+    const DeadBytesEstimate estimate =
+        estimate_dead_bytes(db(), generation->column_family(), storage_numbers_of(group));
     compaction_state_of(group).dead_bytes_estimate = estimate;
     group.dead_bytes = estimate.dead_bytes;
   }
@@ -299,10 +309,7 @@ class StoreCompactor {
     const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_rocksdb_sequence_, latest_sequence) != latest_sequence)
       last_data_change_at_ = started_at;
-    for (StoreGroup& group : groups_) {
-      if (database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
-        last_data_change_at_ = started_at;
-    }
+    if (had_open_view_) last_data_change_at_ = started_at;
     if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
       last_dead_bytes_estimate_at_ = started_at;
       for (StoreGroup& group : groups_) {
@@ -344,14 +351,13 @@ class StoreCompactor {
   [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
     constexpr std::uint64_t kMinTombstonesToCompact = 10'000;
     const GroupCompactionState& group_state = compaction_state_of(group);
-    if (group_state.full_compaction_plan ||
-        database_.column_families_of(group.id).emptied_database_tracker->is_row_cleanup_paused())
-      return false;
+    if (group_state.full_compaction_plan) return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
-    if (estimate.dead_bytes + estimate.unsampled_table_bytes > max_dead_bytes(group, is_idle))
+    if (estimate.dead_bytes + estimate.unsampled_table_bytes >
+        max_dead_bytes(group, is_idle) + (had_open_view_ ? group_state.pinned_dead_bytes : 0))
       return group_state.has_flushed_before_compaction ||
              Clock::now() >= group_state.cooldown_ends_at;
-    if (Clock::now() < group_state.cooldown_ends_at) return false;
+    if (had_open_view_ || Clock::now() < group_state.cooldown_ends_at) return false;
     if (database_.disk_space().is_below_reserve())
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
     if (estimate.blob_bytes != 0 &&
@@ -399,6 +405,7 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_step_error_;
+  bool had_open_view_ = false;  // at the start of this round; see point_in_time_view()
   // How many compact_all() requests are being served.
   // These requests are at the front of `compact_all_callbacks_`.
   std::size_t running_compact_all_count_ = 0;

@@ -23,7 +23,7 @@
 //
 // Guarantees: A row is removed only after the effect of the FLUSHDB or FLUSHALL is durable.
 //             Otherwise a crash could bring back an older state that needs the row. A reader of
-//             a RocksDB snapshot must call pause_row_cleanup(), because compaction filters drop
+//             a RocksDB snapshot must call keep_databases_of(), because compaction filters drop
 //             even the rows that a snapshot needs.
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
 // Limits:     Some deleted log entries may remain on disk: up to a quarter of the memtable size,
@@ -197,8 +197,14 @@ class EmptiedDatabaseTracker {
     // The dead numbers that are not below `next_number`. Redis databases 16 and up start with such
     // a high number. When one of them is first emptied, its initial number is added to this list.
     std::vector<std::uint32_t> dead_initial_numbers = {};
+    // The numbers of the older states that views still read.
+    std::vector<DatabaseStorageNumbers> of_views = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
+      for (const DatabaseStorageNumbers& view : of_views) {
+        const bool is_newer_than_view = number >= view.next_number && number < next_number;
+        if (!is_newer_than_view && !view.is_dead(number)) return false;
+      }
       if (number >= next_number)
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(live_numbers, number) == live_numbers.end();
@@ -212,42 +218,45 @@ class EmptiedDatabaseTracker {
     }
   };
 
-  // Records which database numbers are in use in `state`, so that compactions can drop the rows of
-  // emptied databases. `state` must be durable. Does nothing while a token from pause_row_cleanup()
-  // exists.
-  void update_from_durable_state(const AppliedState& state) {
-    const std::lock_guard lock(mutex_);
-    if (is_row_cleanup_paused()) return;  // a later update_from_durable_state() records the numbers
-    storage_numbers_.next_number = state.next_storage_number;
-    storage_numbers_.live_numbers.clear();
-    storage_numbers_.dead_initial_numbers.clear();
+  [[nodiscard]] static DatabaseStorageNumbers storage_numbers_of(const AppliedState& state) {
+    DatabaseStorageNumbers numbers{.next_number = state.next_storage_number};
     state.databases.for_each([&](std::uint32_t database_index, const DatabaseState& database) {
-      storage_numbers_.live_numbers.push_back(database.storage_number);
+      numbers.live_numbers.push_back(database.storage_number);
       const std::uint32_t initial_number = DatabaseStates::initial_storage_number(database_index);
       if (database_index >= kStandardDatabaseCount && database.storage_number != initial_number &&
           !state.databases.find_by_storage_number(initial_number))
-        storage_numbers_.dead_initial_numbers.push_back(initial_number);
+        numbers.dead_initial_numbers.push_back(initial_number);
     });
+    return numbers;
   }
-  // Makes compactions keep the rows of any database that is emptied from now on. The pause lasts as
-  // long as the caller keeps the returned token.
-  [[nodiscard]] std::shared_ptr<const void> pause_row_cleanup() const {
+  // Records which database numbers are in use in `state`, so that compactions can drop the rows of
+  // emptied databases. `state` must be durable.
+  void update_from_durable_state(const AppliedState& state) {
     const std::lock_guard lock(mutex_);
-    return cleanup_pause_token_;
+    storage_numbers_ = storage_numbers_of(state);
   }
-  // Returns the internal database numbers that update_from_durable_state() last recorded.
+  // Makes compactions keep the rows of the databases in `state`, even if they are emptied later.
+  // That lasts as long as the caller keeps the returned token.
+  [[nodiscard]] std::shared_ptr<const void> keep_databases_of(const AppliedState& state) {
+    const auto token = std::make_shared<const DatabaseStorageNumbers>(storage_numbers_of(state));
+    const std::lock_guard lock(mutex_);
+    std::erase_if(views_, [](const auto& view) { return view.expired(); });
+    views_.push_back(token);
+    return token;
+  }
+  // Returns the numbers that update_from_durable_state() last recorded, and those of the views.
   [[nodiscard]] DatabaseStorageNumbers storage_numbers() const {
     const std::lock_guard lock(mutex_);
-    return storage_numbers_;
+    DatabaseStorageNumbers numbers = storage_numbers_;
+    for (const auto& view : views_) {
+      if (const auto kept = view.lock()) numbers.of_views.push_back(*kept);
+    }
+    return numbers;
   }
-  // Returns whether compactions must keep the rows of newly emptied databases; see
-  // pause_row_cleanup().
-  [[nodiscard]] bool is_row_cleanup_paused() const { return cleanup_pause_token_.use_count() > 1; }
 
  private:
   mutable std::mutex mutex_;
-  // The token that pause_row_cleanup() returns. Only its reference count matters.
-  std::shared_ptr<const int> cleanup_pause_token_ = std::make_shared<const int>(0);
+  std::vector<std::weak_ptr<const DatabaseStorageNumbers>> views_;
   DatabaseStorageNumbers storage_numbers_;
 };
 
