@@ -101,22 +101,16 @@ def test_a_member_that_has_a_part_of_the_log_gets_a_snapshot_too(folder, cleanup
 
 
 @with_last_release
-def test_founders_replace_an_old_leader_whose_entries_they_cannot_apply(folder, cleanup):
-    nodes = founders(3, folder)
+def test_an_old_founder_does_not_begin_the_log_with_entries_that_a_new_one_must_refuse(folder, cleanup):
+    nodes = founders(3, folder)[:2]
     nodes[0].command = [LAST_RELEASE, *nodes[0].command[1:], HOLD]
-    nodes[1].command += ["--raft.election_timeout_min_ms=9000", "--raft.election_timeout_max_ms=10000"]  # the old node wins
-    for node in nodes[:2]:
+    nodes[1].command += ["--raft.election_timeout_min_ms=3000", "--raft.election_timeout_max_ms=4000"]  # the old node asks first
+    for node in nodes:
         cleanup.enter_context(node)
-    assert eventually(lambda: figure(nodes[1], "raft_cluster_id"), 60)
-    del nodes[1].command[-2:]
-    restart(nodes[1], SESHAT)
-    cleanup.enter_context(nodes[2])
-    assert eventually(lambda: nodes[0].seshat("transfer-leader", 1).returncode == 0 and figure(nodes[0], "raft_group_1_role") == "leader", 60)
-    assert figure(nodes[0], "raft_cluster_version") == "1.0"
-    assert ask(nodes[0].port, "XADD", "stream", "5-3-*", "a", 1)[0] == "-"
-    assert any("needs a snapshot" in node.log.read_text() for node in nodes[1:])
-    assert not has_the_old_write(await_writer(nodes))
-    assert all(node.runs() for node in nodes)
+    assert await_writer(nodes) is nodes[1]
+    await_version(nodes, "1.2")
+    make_leader(nodes, nodes[0])
+    assert ask(nodes[0].port, "SET", "a", 1) == ("+", b"OK")
 
 
 @with_last_release

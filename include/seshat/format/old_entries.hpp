@@ -9,6 +9,8 @@
 //   in this node's own log     the node does not start (store/old_data.hpp)
 //   committed nevertheless     the state machine fails, and the node stops
 //
+// To avoid such entries, a founder does not elect a node of 1.2 as the first leader (node/inbox.hpp).
+//
 // Threads: any.
 #ifndef SESHAT_FORMAT_OLD_ENTRIES_HPP
 #define SESHAT_FORMAT_OLD_ENTRIES_HPP

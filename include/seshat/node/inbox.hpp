@@ -207,6 +207,15 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
 
  private:
+  // Such a candidate gets no vote. Release 1.2 would begin the log with entries that this node must
+  // refuse (format/old_entries.hpp), so nothing could commit. This node can win instead.
+  [[nodiscard]] bool is_first_candidacy_of_old_release(NodeId from,
+                                                       const raft::Message& message) const {
+    const auto* request = std::get_if<raft::RequestVote>(&message.body);
+    return request != nullptr && request->last_log_index == Index{} &&
+           environment_.local_member.membership().peer_hello(from)->max_cluster_version() <
+               ClusterVersion::k2_0;
+  }
   // Dispatches the messages in a frame. `incarnation` is the id of the sender's data directory. A
   // node that lost its disk rejoins with the same node id, but with a new incarnation. Frames of
   // the old incarnation are ignored, because they may acknowledge entries that were lost with the
@@ -217,7 +226,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
     for (const PeerMessage& message : frame.messages) {
       environment_.round_trip_tracker.on_message_received(
           from, message, [this] { return environment_.clock.steady_now(); });
-      if (const Group* group = environment_.groups.find(message.group))
+      const Group* group = environment_.groups.find(message.group);
+      if (group != nullptr && !is_first_candidacy_of_old_release(from, message.message))
         group->replica().receive(message.message);
     }
     for (const ForwardedRequest& request : frame.forwarded) {
