@@ -3,7 +3,8 @@
 //   make example/small_server
 //   build/release/examples/small_server --config seshat.toml
 //
-// It takes the settings of `seshat`. docs/learn/12-server.md starts three of them, and follows a SET.
+// It takes the settings of `seshat`, except [sql] and [admin].
+// docs/learn/12-server.md starts three of them, and follows a SET.
 #include <seshat/server.hpp>
 
 #include <cstdlib>

@@ -36,7 +36,8 @@ class ServerAddOn;   // server/add_on.hpp
 struct ServerParts;  // likewise
 namespace config {
 struct SettingDefinition;  // config/keys.hpp
-}
+class ConfigValidator;     // config/rules.hpp
+}  // namespace config
 
 // One feature. It sets only the fields that it needs. The tables must be constants.
 struct AddOn {
@@ -46,6 +47,8 @@ struct AddOn {
   // Commands that a node answers by itself.
   std::vector<std::span<const Command>> local_commands = {};
   std::span<const config::SettingDefinition> settings = {};
+  // Reports errors and warnings about its settings, beyond their types and ranges.
+  void (*check_settings)(config::ConfigValidator&) = nullptr;
   // These make its state for one node, and for one server. They may return null.
   std::unique_ptr<NodeAddOn> (*open_on_node)(const NodeParts&) = nullptr;
   std::unique_ptr<ServerAddOn> (*open_on_server)(ServerParts&) = nullptr;

@@ -16,6 +16,13 @@ SMALL, THROTTLE = EXAMPLES / "small_server", EXAMPLES / "throttle"
 IN_SCRIPT = "return redis.call('INCRBY', KEYS[2], type(redis.pcall('THROTTLE', KEYS[1], 9, 60000)) == 'number' and 100 or 1)"
 
 
+def use(node, program):
+    """Changes the node's program. The core has no setting for HTTP."""
+    http = [] if program == SMALL else [f"--admin.http_addr={HOST}:{node.http_port}"]
+    node.command = [program, *http, *[flag for flag in node.command[1:] if "admin.http_addr" not in flag]]
+    return node
+
+
 @pytest.fixture
 def start(tmp_path):
     """Starts a node for each program."""
@@ -24,7 +31,7 @@ def start(tmp_path):
         def start_nodes(*programs, flags=()):
             nodes = founders(len(programs), tmp_path, "--client.mode=standalone", *flags)
             for node, program in zip(nodes, programs):
-                node.command[0] = program
+                use(node, program)
                 stack.enter_context(node)
             await_writer(nodes)
             return nodes
@@ -38,7 +45,7 @@ def call(node, *command):
 
 def restart(node, program, *flags):
     node.stop(signal.SIGTERM)
-    node.command = [program, *[flag for flag in node.command[1:] if "auto_upgrade" not in flag], *flags]
+    node.command = [*[word for word in use(node, program).command if "auto_upgrade" not in str(word)], *flags]
     await_writer([node.start()])
 
 
@@ -60,9 +67,11 @@ def test_the_core_alone_loses_no_write(start):
         await_writer([node.start()])
 
 
-def test_the_core_refuses_sql(tmp_path):
-    with Node(1, tmp_path, "--sql.enabled=true", program=SMALL) as node:
-        assert_refused(node, "lacks the add-on sql")
+@pytest.mark.parametrize("flag", ["--sql.enabled", "--admin.tls", "--trace.otlp_addr"])
+def test_the_core_refuses_the_settings_of_add_ons(tmp_path, flag):
+    with use(Node(1, tmp_path, f"{flag}=true"), SMALL) as node:
+        assert node.process.wait(60) == 2
+        assert f"{flag}: unknown" in node.log.read_text()
 
 
 def test_a_command_a_setting_and_a_metric(start):
@@ -96,12 +105,10 @@ def test_a_rolling_upgrade_brings_an_add_on(start, tmp_path, old, new, name, com
     restart(nodes[2], new)
     assert eventually(lambda: call(nodes[2], *command) == 1)
     nodes[2].stop(signal.SIGTERM)
-    nodes[2].command[0] = old
-    assert_refused(nodes[2].start(), "lacks add-ons that the cluster uses")
-    with Node(4, tmp_path, "--join", nodes[0].peer_addr, program=old) as joiner:
+    assert_refused(use(nodes[2], old).start(), "lacks add-ons that the cluster uses")
+    with use(Node(4, tmp_path, "--join", nodes[0].peer_addr), old) as joiner:
         assert_refused(joiner, "lacks add-ons that the cluster uses")
-    nodes[2].command[0] = new
-    await_writer([nodes[2].start()])
+    await_writer([use(nodes[2], new).start()])
 
 
 def test_an_add_on_waits_for_the_last_founder(tmp_path):
@@ -113,7 +120,7 @@ def test_an_add_on_waits_for_the_last_founder(tmp_path):
 
 
 def test_the_core_alone_founds_no_cluster_that_release_1_2_could_join(tmp_path):
-    with Node(1, tmp_path, "--cluster.auto_upgrade=false", program=SMALL) as node:
+    with use(Node(1, tmp_path, "--cluster.auto_upgrade=false"), SMALL) as node:
         assert_refused(node, "needs the add-ons of release 1.2")
         node.command.remove("--cluster.auto_upgrade=false")
         await_writer([node.start()])

@@ -511,7 +511,7 @@ TEST_CASE("an unknown section is refused, with the one that was probably meant")
         "seshat.toml:2: rafft: unknown section; did you mean raft?\n");
   CHECK(refusal("[replication]\n") ==
         "seshat.toml:1: replication: unknown section; known are node, cluster, peer_tls, raft, "
-        "client, admin, sql, log, trace, limits, storage\n");
+        "client, log, trace, limits, storage, sql, admin\n");
   CHECK(refusal("raft = 5\n") == "seshat.toml:1: raft: must be a section: [raft]\n");
 }
 
@@ -1217,7 +1217,11 @@ TEST_CASE("every setting of a release is still accepted, with its default of tha
 TEST_CASE("seshat.toml.example has every key in the order of the table, with a comment before it") {
   std::istringstream lines(example_with_defaults_set());
   std::string previous;
-  const auto keys = seshat::config::setting_definitions();
+  std::vector<SettingDefinition> keys;
+  for (const std::string& section : seshat::config::section_names()) {
+    std::ranges::copy_if(seshat::config::setting_definitions(), std::back_inserter(keys),
+                         [&](const SettingDefinition& key) { return key.section() == section; });
+  }
   auto next = keys.begin();
   for (std::string line; std::getline(lines, line); previous = line) {
     const std::size_t start = line.starts_with("# ") ? 2 : 0;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/add_ons/http.hpp - metrics, health probes, the live page, and the export of traces.
 //
-// The port opens before the node loads its data, so that liveness probes succeed meanwhile.
+// The port opens before the node loads its data, so that liveness probes succeed during the load.
 //
 // Threads: the event loop; see add_ons/http/endpoint.hpp.
 #ifndef SESHAT_ADD_ONS_HTTP_HPP
@@ -14,6 +14,7 @@
 #include "seshat/add_ons/http/http_port.hpp"
 #include "seshat/add_ons/http/live_events.hpp"
 #include "seshat/add_ons/http/trace_exporter.hpp"
+#include "seshat/config/rules.hpp"
 #include "seshat/server/add_on.hpp"
 #include "seshat/server/event_loop.hpp"
 
@@ -95,11 +96,56 @@ class HttpOnServer final : public ServerAddOn {
   std::optional<MetricsAndEventPublisher> publisher_;
 };
 
+namespace config {
+
+inline constexpr auto kHttpSettings = std::to_array<SettingDefinition>({
+    define_optional_text<&Config::Admin::http_addr>("admin.http_addr",
+                                                    "the address for metrics, probes and live page",
+                                                    SettingType::kListenAddress, "--http-addr"),
+    define_optional_text<&Config::Admin::advertise_http_addr>(
+        "admin.advertise_http_addr", "where browsers find this node, if not http_addr",
+        SettingType::kDialAddress),
+    define_optional_text<&Config::Admin::page_addr>(
+        "admin.page_addr", "another server of the live page, which may read events",
+        SettingType::kDialAddress),
+    define_setting<&Config::Admin::tls>("admin.tls",
+                                        "HTTPS with client.tls_cert_file and client.tls_key_file"),
+    define_optional_text<&Config::Trace::otlp_addr>(
+        "trace.otlp_addr", "a collector that gets the traces (OTLP over HTTP, JSON)",
+        SettingType::kDialAddress),
+});
+
+inline void check_http_settings(ConfigValidator& validator) {
+  constexpr std::string_view kPath = "admin.http_addr";
+  const Config& config = validator.config();
+  const auto address = split_host_port(config.admin.http_addr);
+  if (!address || (!kHasHttp && !validator.is_given(kPath))) return;
+  if (!kHasHttp)
+    return validator.add_error(
+        kPath, "",
+        "has no effect, because this seshat was built without libmicrohttpd: install it "
+        "(`make deps`) and build again, or set \"\"");
+  validator.claim_port(kPath);
+  const bool requires_certificate =
+      config.admin.tls && config.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
+  if (!is_loopback_host(address->host) && !requires_certificate &&
+      config.client.requirepass.empty())
+    validator.add_warning(
+        kPath, "client.requirepass",
+        "the metrics are readable without a password: set client.requirepass, or keep the port in "
+        "a private network");
+}
+
+}  // namespace config
+
 namespace add_ons {
 
 template <class = void>
 [[nodiscard]] AddOn http() {
-  return {.name = "http", .open_on_server = &make_part<HttpOnServer>};
+  return {.name = "http",
+          .settings = config::kHttpSettings,
+          .check_settings = &config::check_http_settings,
+          .open_on_server = &make_part<HttpOnServer>};
 }
 
 }  // namespace add_ons

@@ -15,7 +15,9 @@
 #include <optional>
 
 #include "seshat/add_ons/sql/server.hpp"
+#include "seshat/add_ons/sql/settings_text.hpp"
 #include "seshat/add_ons/sql/sql_redis_bridge.hpp"
+#include "seshat/config/rules.hpp"
 #include "seshat/server/add_on.hpp"
 #include "seshat/server/clients.hpp"
 #include "seshat/server/commands/admin.hpp"
@@ -112,12 +114,65 @@ inline constexpr auto kSqlCommands = std::to_array<Command>({
 });
 // clang-format on
 
+namespace config {
+
+inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
+inline constexpr auto kSqlSettings = std::to_array<SettingDefinition>({
+    define_setting<&Config::Sql::enabled>("sql.enabled",
+                                          "run PostgreSQL, replicated by the cluster"),
+    define_secret<&Config::Sql::admin_password>(
+        "sql.admin_password", "the password of the superuser postgres, or its SCRAM hash"),
+    define_optional_text<&Config::Sql::admin_password_file>("sql.admin_password_file",
+                                                            "a file that contains it"),
+    define_setting<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
+                                       SettingType::kListenAddress, "--sql-addr"),
+    define_optional_text<&Config::Sql::replica_addr>("sql.replica_addr",
+                                                     "an address for reading this node's own copy",
+                                                     SettingType::kListenAddress),
+    define_setting<&Config::Sql::tls, kSqlTlsModes>(
+        "sql.tls", "TLS with client.tls_cert_file and client.tls_key_file"),
+    define_integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
+                                                  "of PostgreSQL clients; the same on all nodes"),
+    define_integer<&Config::Sql::max_replica_delay_ms>(
+        "sql.max_replica_delay_ms", 0, 86'400'000, "ms",
+        "how long a query may delay this node's replica"),
+    define_integer<&Config::Sql::max_process_memory_mb>(
+        "sql.max_process_memory_mb", 0, kMaxMemoryMb, "MB",
+        "for one process; 0: from the container's limit"),
+    define_integer<&Config::Sql::max_log_mb>("sql.max_log_mb", 1, kMaxMemoryMb, "MB",
+                                             "of PostgreSQL's log, in two files"),
+    define_optional_text<&Config::Sql::archive_dir>("sql.archive_dir",
+                                                    "keeps the WAL for seshat restore --until"),
+    define_optional_text<&Config::Sql::postgres_dir>(
+        "sql.postgres_dir", "the directory with postgres and initdb; empty: search"),
+    define_optional_text<&Config::Sql::user>("sql.user",
+                                             "who runs PostgreSQL if this node runs as root"),
+    define_optional_text<&Config::Sql::settings>("sql.settings",
+                                                 "for PostgreSQL: name = value; name = value"),
+});
+
+inline void check_sql_settings(ConfigValidator& validator) {
+  const Config::Sql& sql = validator.config().sql;
+  if (const auto parsed = parse_sql_settings(sql.settings); !parsed)
+    validator.add_error("sql.settings", "", parsed.error().text);
+  if (sql.enabled) {
+    validator.claim_port("sql.addr");
+    validator.claim_port("sql.replica_addr");
+  } else if (validator.is_given("sql.addr") && !validator.is_given("sql.enabled")) {
+    validator.add_warning("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
+  }
+}
+
+}  // namespace config
+
 namespace add_ons {
 
 template <class = void>
 [[nodiscard]] AddOn sql() {
   return {.name = "sql",
           .local_commands = {kSqlCommands},
+          .settings = config::kSqlSettings,
+          .check_settings = &config::check_sql_settings,
           .open_on_node = &seshat::sql::open_group<>,
           .open_on_server = &make_part<SqlOnServer>};
 }

@@ -94,7 +94,7 @@ struct SettingDefinition {
   }
 };
 
-// Returns all settings, in the order of seshat.toml.example, and then those of further add-ons.
+// Returns all settings, those of the add-ons last.
 [[nodiscard]] std::span<const SettingDefinition> setting_definitions();
 
 // Returns the names of all sections, in the order of seshat.toml.example.
@@ -133,7 +133,6 @@ inline constexpr Choices<3> kFollowerReadModes = {"linearizable", "stale", "off"
 inline constexpr Choices<2> kUnknownOutcomePolicies = {"error", "disconnect"};
 inline constexpr Choices<2> kPipelineOrders = {"per_shard", "strict"};
 inline constexpr Choices<3> kTlsClientAuthModes = {"no", "optional", "yes"};
-inline constexpr Choices<3> kSqlTlsModes = {"no", "optional", "required"};
 inline constexpr Choices<4> kLogLevels = {"debug", "info", "warn", "error"};
 inline constexpr Choices<2> kLogFormats = {"text", "json"};
 
@@ -238,7 +237,7 @@ inline constexpr std::int64_t kMaxThreads = 64;
 inline constexpr std::int64_t kMaxDurationMs = 600'000;
 inline constexpr std::int64_t kMebi = 1'048'576;
 
-// The table of all settings, with their names, valid values, help texts and flags.
+// The table of the core's settings, with their names, valid values, help texts and flags.
 inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Node::id>("node.id", 1, kMaxNodeId, "",
                                       "the id of this node, unique in the cluster", "--id"),
@@ -388,48 +387,6 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Client::tls_advertise_port>(
         "client.tls_advertise_port", 0, 65535, "",
         "the TLS port that clients are redirected to; 0: tls_port"),
-    define_optional_text<&Config::Admin::http_addr>("admin.http_addr",
-                                                    "the address for metrics, probes and live page",
-                                                    SettingType::kListenAddress, "--http-addr"),
-    define_optional_text<&Config::Admin::advertise_http_addr>(
-        "admin.advertise_http_addr", "where browsers find this node, if not http_addr",
-        SettingType::kDialAddress),
-    define_optional_text<&Config::Admin::page_addr>(
-        "admin.page_addr", "another server of the live page, which may read events",
-        SettingType::kDialAddress),
-    define_setting<&Config::Admin::tls>("admin.tls",
-                                        "HTTPS with client.tls_cert_file and client.tls_key_file"),
-    define_setting<&Config::Sql::enabled>("sql.enabled",
-                                          "run PostgreSQL, replicated by the cluster"),
-    define_secret<&Config::Sql::admin_password>(
-        "sql.admin_password", "the password of the superuser postgres, or its SCRAM hash"),
-    define_optional_text<&Config::Sql::admin_password_file>("sql.admin_password_file",
-                                                            "a file that contains it"),
-    define_setting<&Config::Sql::addr>("sql.addr", "the address for PostgreSQL clients",
-                                       SettingType::kListenAddress, "--sql-addr"),
-    define_optional_text<&Config::Sql::replica_addr>("sql.replica_addr",
-                                                     "an address for reading this node's own copy",
-                                                     SettingType::kListenAddress),
-    define_setting<&Config::Sql::tls, kSqlTlsModes>(
-        "sql.tls", "TLS with client.tls_cert_file and client.tls_key_file"),
-    define_integer<&Config::Sql::max_connections>("sql.max_connections", 1, 5000, "connections",
-                                                  "of PostgreSQL clients; the same on all nodes"),
-    define_integer<&Config::Sql::max_replica_delay_ms>(
-        "sql.max_replica_delay_ms", 0, 86'400'000, "ms",
-        "how long a query may delay this node's replica"),
-    define_integer<&Config::Sql::max_process_memory_mb>(
-        "sql.max_process_memory_mb", 0, kMaxMemoryMb, "MB",
-        "for one process; 0: from the container's limit"),
-    define_integer<&Config::Sql::max_log_mb>("sql.max_log_mb", 1, kMaxMemoryMb, "MB",
-                                             "of PostgreSQL's log, in two files"),
-    define_optional_text<&Config::Sql::archive_dir>("sql.archive_dir",
-                                                    "keeps the WAL for seshat restore --until"),
-    define_optional_text<&Config::Sql::postgres_dir>(
-        "sql.postgres_dir", "the directory with postgres and initdb; empty: search"),
-    define_optional_text<&Config::Sql::user>("sql.user",
-                                             "who runs PostgreSQL if this node runs as root"),
-    define_optional_text<&Config::Sql::settings>("sql.settings",
-                                                 "for PostgreSQL: name = value; name = value"),
     define_setting<&Config::Log::level, kLogLevels>("log.level", "the lowest level that is logged",
                                                     SettingType::kChoice, "--log-level"),
     define_setting<&Config::Log::format, kLogFormats>("log.format", "the format of log lines"),
@@ -437,9 +394,6 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
                                            "trace one of this many requests; 0: none"),
     define_integer<&Config::Trace::slower_than_ms>("trace.slower_than_ms", 0, kMaxDurationMs, "ms",
                                                    "trace requests that take this long; 0: none"),
-    define_optional_text<&Config::Trace::otlp_addr>(
-        "trace.otlp_addr", "a collector that gets the traces (OTLP over HTTP, JSON)",
-        SettingType::kDialAddress),
     define_integer<&Config::Limits::max_key_size_bytes>("limits.max_key_size_bytes", 1, 65535,
                                                         "bytes", "the longest key"),
     define_integer<&Config::Limits::max_value_size_bytes>(
@@ -491,7 +445,7 @@ inline std::span<const SettingDefinition> setting_definitions() {
 inline std::vector<std::string> section_names() {
   std::vector<std::string> names;
   for (const SettingDefinition& setting : setting_definitions()) {
-    if (names.empty() || names.back() != setting.section()) names.emplace_back(setting.section());
+    if (std::ranges::count(names, setting.section()) == 0) names.emplace_back(setting.section());
   }
   return names;
 }

@@ -28,7 +28,6 @@
 
 #include "seshat/config/keys.hpp"
 #include "seshat/config/profile.hpp"
-#include "seshat/config/sql_settings.hpp"
 
 namespace seshat::config {
 
@@ -73,8 +72,6 @@ inline constexpr auto kRatioRules = std::to_array<RatioRule>({
 // Bodies
 // ---------------------------------------------------------------------------------------------
 
-namespace detail {
-
 using Severity = RuleViolation::Severity;
 
 // Returns true if one machine can't listen on both addresses at once.
@@ -82,8 +79,6 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
   return a.port == b.port &&
          (a.host == b.host || is_wildcard_host(a.host) || is_wildcard_host(b.host));
 }
-
-}  // namespace detail
 
 // Returns an error text if `secret` is not a valid cluster secret. The text never contains the
 // secret.
@@ -98,8 +93,6 @@ inline bool addresses_conflict(const HostPort& a, const HostPort& b) {
          " characters (" + std::to_string(secret.size()) +
          " here); `openssl rand -hex 32` makes a good one";
 }
-
-namespace detail {
 
 [[nodiscard]] inline Value profile_setting_value(const ProfileSetting& setting) {
   if (setting.choice.empty()) return static_cast<std::int64_t>(setting.number);
@@ -118,8 +111,9 @@ class ConfigValidator {
     check_join_settings();
     check_internal_address();
     warn_if_no_client_password();
-    check_http_address();
-    check_sql_settings();
+    for (const AddOn& add_on : installed_add_ons()) {
+      if (add_on.check_settings != nullptr) add_on.check_settings(*this);
+    }
     check_client_tls();
     check_port_offsets();
     check_peer_tls();
@@ -135,12 +129,19 @@ class ConfigValidator {
     return std::move(violations_);
   }
 
- private:
-  void add_violation(Severity severity, std::string setting_path, std::string related_setting_path,
-                     std::string value, std::string description) {
-    violations_.push_back({severity, std::move(setting_path), std::move(related_setting_path),
-                           std::move(value), std::move(description)});
+  // ---- for AddOn::check_settings
+  [[nodiscard]] const Config& config() const { return config_; }
+  [[nodiscard]] bool is_given(std::string_view path) const {
+    return explicit_setting_paths_.contains(path);
   }
+  // Reports an error if the listen address of the setting `path` has the port of an earlier one.
+  void claim_port(std::string_view path) {
+    const std::optional<HostPort> address = address_of(path);
+    if (const std::string_view other = address ? setting_with_port(*address) : ""; !other.empty())
+      add_error(path, other, "must differ from the port of " + std::string(other));
+    listen_settings_.push_back(path);
+  }
+  // These report a rule about two settings; see RuleViolation.
   void add_error(std::string_view setting_path, std::string_view related_setting_path,
                  std::string description) {
     add_violation(Severity::kError, std::string(setting_path), std::string(related_setting_path),
@@ -150,6 +151,13 @@ class ConfigValidator {
                    std::string description) {
     add_violation(Severity::kWarning, std::string(setting_path), std::string(related_setting_path),
                   value_for_message(setting_path), std::move(description));
+  }
+
+ private:
+  void add_violation(Severity severity, std::string setting_path, std::string related_setting_path,
+                     std::string value, std::string description) {
+    violations_.push_back({severity, std::move(setting_path), std::move(related_setting_path),
+                           std::move(value), std::move(description)});
   }
   // Returns a setting's value for an error message. Returns "" for secrets, and for member lists,
   // which are too long.
@@ -311,64 +319,6 @@ class ConfigValidator {
                       "password (client.requirepass)");
   }
 
-  void check_http_address() {
-    const std::string setting_path = "admin.http_addr";
-    const auto http_address = split_host_port(config_.admin.http_addr);
-    if (!http_address) return;
-    if (!kHasHttp) {
-      if (!explicit_setting_paths_.contains(setting_path)) return;
-      return add_error(
-          setting_path, "",
-          "has no effect, because this seshat was built without libmicrohttpd: install it "
-          "(`make deps`) and build again, or set \"\"");
-    }
-    for (const char* other_setting : {"node.client_addr", "node.internal_addr"}) {
-      const auto other_address =
-          split_host_port(std::get<std::string>(find_setting(other_setting)->get(config_)));
-      if (!other_address || !addresses_conflict(*other_address, *http_address)) continue;
-      add_error(setting_path, other_setting,
-                "must differ from the port of " + std::string(other_setting));
-    }
-    const bool requires_certificate =
-        config_.admin.tls && config_.client.tls_auth_clients == Config::TlsClientAuthMode::kYes;
-    if (is_loopback_host(http_address->host) || requires_certificate ||
-        !config_.client.requirepass.empty()) {
-      return;
-    }
-    add_warning(
-        setting_path, "client.requirepass",
-        "the metrics are readable without a password: set client.requirepass, or keep the port in "
-        "a private network");
-  }
-
-  void check_sql_settings() {
-    if (const auto parsed = parse_sql_settings(config_.sql.settings); !parsed) {
-      add_error("sql.settings", "", parsed.error().text);
-    }
-    if (!config_.sql.enabled) {
-      if (explicit_setting_paths_.contains("sql.addr") &&
-          !explicit_setting_paths_.contains("sql.enabled")) {
-        add_warning("sql.addr", "sql.enabled", "has no effect without sql.enabled = true");
-      }
-      return;
-    }
-    const auto address_of = [&](std::string_view setting_path) {
-      return split_host_port(std::get<std::string>(find_setting(setting_path)->get(config_)));
-    };
-    std::vector<std::string> other_address_settings = {"node.client_addr", "node.internal_addr",
-                                                       "admin.http_addr"};
-    for (const char* setting_path : {"sql.addr", "sql.replica_addr"}) {
-      const auto sql_address = address_of(setting_path);
-      for (const std::string& other_setting : other_address_settings) {
-        const auto other_address = address_of(other_setting);
-        if (sql_address && other_address && addresses_conflict(*sql_address, *other_address)) {
-          add_error(setting_path, other_setting, "must differ from the port of " + other_setting);
-        }
-      }
-      other_address_settings.emplace_back(setting_path);
-    }
-  }
-
   void check_client_tls() {
     const Config::Client& client = config_.client;
     const std::string port_setting = "client.tls_port";
@@ -434,8 +384,10 @@ class ConfigValidator {
           port->number, advertised_port + static_cast<std::uint64_t>(integer_setting_value(path)));
       const auto same =
           std::ranges::find(ports.begin(), port, port->number, &Config::ClientListenPort::number);
+      const HostPort address{address_of("node.client_addr")->host,
+                             static_cast<std::uint16_t>(port->number)};
       const std::string other_path(same != port ? same->setting_path
-                                                : other_setting_with_port(port->number));
+                                                : setting_with_port(address, 1));
       if (highest > 65535) {
         add_error(path, "",
                   "gives the port " + std::to_string(highest) + ", but the highest is 65535");
@@ -446,14 +398,14 @@ class ConfigValidator {
       }
     }
   }
-  // Returns the setting of another service that listens at `port` on the clients' host, or "".
-  [[nodiscard]] std::string_view other_setting_with_port(std::uint64_t port) const {
-    const HostPort address{split_host_port(config_.node.client_addr)->host,
-                           static_cast<std::uint16_t>(port)};
-    for (const std::string_view path :
-         {"node.internal_addr", "admin.http_addr", "sql.addr", "sql.replica_addr"}) {
-      if (path.starts_with("sql.") && !config_.sql.enabled) continue;
-      const auto other = split_host_port(std::get<std::string>(find_setting(path)->get(config_)));
+  [[nodiscard]] std::optional<HostPort> address_of(std::string_view path) const {
+    return split_host_port(std::get<std::string>(find_setting(path)->get(config_)));
+  }
+  // Returns the first setting, after `skipped_count` others, that listens at `address`, or "".
+  [[nodiscard]] std::string_view setting_with_port(const HostPort& address,
+                                                   std::size_t skipped_count = 0) const {
+    for (const std::string_view path : std::span(listen_settings_).subspan(skipped_count)) {
+      const std::optional<HostPort> other = address_of(path);
       if (other && addresses_conflict(address, *other)) return path;
     }
     return {};
@@ -586,10 +538,9 @@ class ConfigValidator {
 
   const Config& config_;
   const ExplicitSettingPaths& explicit_setting_paths_;
+  std::vector<std::string_view> listen_settings_ = {"node.client_addr", "node.internal_addr"};
   std::vector<RuleViolation> violations_;
 };
-
-}  // namespace detail
 
 // Applies the settings of node.profile, and returns their paths. Skips settings that the user has
 // set explicitly.
@@ -599,7 +550,7 @@ inline std::vector<std::string_view> apply_profile(
   if (config.node.profile != Config::Profile::kApplications) return changed_paths;
   for (const ProfileSetting& setting : kApplicationsProfile) {
     if (explicit_setting_paths.contains(setting.path)) continue;
-    find_setting(setting.path)->set(config, detail::profile_setting_value(setting));
+    find_setting(setting.path)->set(config, profile_setting_value(setting));
     changed_paths.push_back(setting.path);
   }
   if (!explicit_setting_paths.contains("limits.max_request_size_bytes")) {
@@ -613,7 +564,7 @@ inline std::vector<std::string_view> apply_profile(
 // Call this function before fill_derived_settings().
 [[nodiscard]] inline std::vector<RuleViolation> find_rule_violations(
     const Config& config, const ExplicitSettingPaths& explicit_setting_paths) {
-  return detail::ConfigValidator(config, explicit_setting_paths).check_all_rules();
+  return ConfigValidator(config, explicit_setting_paths).check_all_rules();
 }
 
 namespace detail {

@@ -1,4 +1,4 @@
-#include "seshat/config/sql_settings.hpp"
+#include "seshat/add_ons/sql/settings_text.hpp"
 
 #include "support/catch.hpp"
 

@@ -14,10 +14,10 @@
 #include "seshat/add_ons/sql/postgres/connection.hpp"
 #include "seshat/add_ons/sql/postgres/home.hpp"
 #include "seshat/add_ons/sql/postgres/log_line.hpp"
+#include "seshat/add_ons/sql/settings_text.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/config/keys.hpp"
-#include "seshat/config/sql_settings.hpp"
 
 namespace seshat::postgres {
 

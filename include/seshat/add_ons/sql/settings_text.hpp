@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/config/sql_settings.hpp - the text of sql.settings: "name = value; name = value".
+// seshat/add_ons/sql/settings_text.hpp - the text of sql.settings: "name = value; name = value".
 //
 // Threads: any.
-#ifndef SESHAT_CONFIG_SQL_SETTINGS_HPP
-#define SESHAT_CONFIG_SQL_SETTINGS_HPP
+#ifndef SESHAT_ADD_ONS_SQL_SETTINGS_TEXT_HPP
+#define SESHAT_ADD_ONS_SQL_SETTINGS_TEXT_HPP
 
 #include <algorithm>
 #include <array>
@@ -132,4 +132,4 @@ inline constexpr auto kUnsupportedSettingPrefixes =
 
 }  // namespace seshat::config
 
-#endif  // SESHAT_CONFIG_SQL_SETTINGS_HPP
+#endif  // SESHAT_ADD_ONS_SQL_SETTINGS_TEXT_HPP
