@@ -279,16 +279,9 @@ class Store final : public Storage {
   }
   // Returns whether less than limits.min_free_disk_mb is free. Any thread may call it.
   [[nodiscard]] bool disk_low() const override { return database_.disk_space().is_below_reserve(); }
-  // Returns whether less than twice limits.min_free_disk_mb is free.
-  [[nodiscard]] bool should_delete_snapshots() const override {
-    return database_.disk_space().is_below_twice_reserve();
-  }
   // Builds a snapshot of the group's applied data and `membership` (§7). Calls `done` on another thread.
   void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) override;
   void write_checkpoint(std::function<void(Result<std::string>)> done) override;
-  void remove_checkpoint() override {
-    background_pool_.post([this] { snapshot_directory_->remove_checkpoint(); });
-  }
   // Prepares to receive a snapshot (Figure 13). Calls `done` on a pool thread with a writer for the
   // snapshot's data, or with an Error.
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override {
@@ -480,6 +473,8 @@ class Store final : public Storage {
     if (!has_failed()) fsync_synced_sequence_file();
     if (!has_failed()) housekeeping_tasks_.record_emptied_databases();
     if (!has_failed()) housekeeping_tasks_.reclaim_space_if_idle(counters_.current_stats());
+    if (snapshot_directory_->has_checkpoint() && database_.disk_space().is_below_twice_reserve())
+      post_background_work([this] { snapshot_directory_->remove_checkpoint(); });
     usage_meter_->measure();
     cache_resizer_.adapt_to_memory_use();
     if (!has_failed()) memtable_resizer_.adapt();
@@ -762,6 +757,7 @@ inline void Store::open_point_in_time_view(GroupId id, const ViewCallback& done)
 
 inline void Store::reclaim_disk_space(const ReclaimCallback& done) {
   background_pool_.post([this, done] {
+    snapshot_directory_->remove_checkpoint();
     for (Group& group : groups_) {
       if (write_behind_flusher_.flush_and_wait(group))
         write_behind_flusher_.wait_for_page_sweep(group);

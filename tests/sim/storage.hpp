@@ -134,7 +134,6 @@ class SimulatedStorage final : public Storage {
   void write_checkpoint(std::function<void(Result<std::string>)> done) override {
     done(std::string());
   }
-  void remove_checkpoint() override {}
   void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) override;
   void install_snapshot(GroupId group, std::shared_ptr<SnapshotWriter> snapshot) override;
   void discard(std::shared_ptr<void> /*reader_or_writer*/) override {}

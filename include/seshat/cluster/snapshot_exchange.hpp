@@ -18,9 +18,7 @@
 //
 // Guarantees: Each group receives at most one snapshot at a time. If the connection breaks, the
 //             received rows are kept, and the next transfer of that snapshot resumes after them. A
-//             snapshot is removed after its last transfer, or if it was not used for a minute. The
-//             administrator's checkpoint stays until there is a newer one, disk space runs short,
-//             release_unused_snapshots() is called, or the node restarts.
+//             snapshot is removed after its last transfer, or if it was not used for a minute.
 // Limits:     a follower needs a second snapshot if, during the build and the transfer, the log
 //             grows by more than the size of the first snapshot.
 // Threads:    the loop. `post_to_loop` moves the callbacks of the store and the peers to the loop.
@@ -91,18 +89,12 @@ class SnapshotExchange final : public SnapshotSender {
   [[nodiscard]] bool is_log_compaction_due() const;
   // Writes a checkpoint of all groups for an administrator. `done` runs on the loop.
   void snapshot_all_groups(const std::function<void(CallReply)>& done) {
-    has_checkpoint_ = true;
     dependencies_.store.write_checkpoint([this, done](const Result<std::string>& path) {
       dependencies_.post_to_loop([done, path] {
         if (!path) return done({CallStatus::kRefused, path.error().text});
         done({CallStatus::kAccepted, "a snapshot of every group was built: " + *path});
       });
     });
-  }
-  // Removes the checkpoint and all snapshots that no member needs, to free the space of deleted data.
-  void release_unused_snapshots() {
-    if (std::exchange(has_checkpoint_, false)) dependencies_.store.remove_checkpoint();
-    for (const auto& [group, replica] : replicas_) remove_snapshot_if_unused(group);
   }
   // While `is_short` is true, compacts the group's log even if a member still needs the entries.
   void set_keeps_short_log(GroupId group, bool is_short) {
@@ -350,7 +342,16 @@ class SnapshotExchange final : public SnapshotSender {
     if (auto removed = snapshots_.extract(group))
       dependencies_.store.discard(std::move(removed.mapped().reader));
   }
-  void remove_idle_snapshots();
+  // Removes snapshots that were not sent for kIdleSnapshotTimeoutMs.
+  void remove_idle_snapshots() {
+    const std::uint64_t now_ms = dependencies_.clock.now_ms();
+    for (const auto& [group_and_peer, outgoing] : outgoing_transfers_) {
+      if (!outgoing.retry_at_ms) snapshot_used_at_ms_by_group_[group_and_peer.first] = now_ms;
+    }
+    for (const auto& [group, used_at_ms] : snapshot_used_at_ms_by_group_) {
+      if (now_ms >= used_at_ms + kIdleSnapshotTimeoutMs) remove_newest_snapshot(group);
+    }
+  }
 
   // Returns the lowest log index that a snapshot for this peer must include. If the shard has
   // replicas on only some members, the snapshot must include the last membership change (see "Empty
@@ -404,7 +405,6 @@ class SnapshotExchange final : public SnapshotSender {
   std::map<GroupId, std::set<NodeId>> peers_awaiting_snapshot_;
   std::set<GroupId> groups_building_snapshot_;
   std::map<GroupId, BuiltSnapshot> snapshots_;  // the newest one of each group
-  bool has_checkpoint_ = false;
   // When the newest snapshot was last used.
   std::map<GroupId, std::uint64_t> snapshot_used_at_ms_by_group_;
 
@@ -593,26 +593,6 @@ inline void SnapshotExchange::on_transfer_ended(GroupAndPeer group_and_peer,
   outgoing_transfers_.erase(found);
   find_replica(group)->on_snapshot_transfer_ended(peer, *installed_index);
   remove_snapshot_if_unused(group);
-}
-
-// Removes snapshots that were not used for kIdleSnapshotTimeoutMs.
-inline void SnapshotExchange::remove_idle_snapshots() {
-  if (dependencies_.store.should_delete_snapshots()) release_unused_snapshots();
-  const std::uint64_t now_ms = dependencies_.clock.now_ms();
-  for (const auto& [group, replica] : replicas_) {
-    const bool is_in_use =
-        groups_building_snapshot_.contains(group) ||
-        std::any_of(outgoing_transfers_.begin(), outgoing_transfers_.end(),
-                    [group_id = group](const auto& outgoing) {
-                      return outgoing.first.first == group_id && !outgoing.second.retry_at_ms;
-                    });
-    const std::uint64_t used_at_ms =
-        snapshot_used_at_ms_by_group_.try_emplace(group, now_ms).first->second;
-    if (is_in_use) snapshot_used_at_ms_by_group_[group] = now_ms;
-    if (is_in_use || now_ms < used_at_ms + kIdleSnapshotTimeoutMs) continue;
-    snapshot_used_at_ms_by_group_[group] = now_ms;
-    remove_newest_snapshot(group);
-  }
 }
 
 // ---- Receiving ----------------------------------------------------------------------------------

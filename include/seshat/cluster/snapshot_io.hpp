@@ -57,17 +57,14 @@ class SnapshotStore {
   [[nodiscard]] virtual std::uint64_t data_size_bytes(GroupId /*group*/) const { return 0; }
   // Returns whether less than min_free_disk_mb of disk space is free.
   [[nodiscard]] virtual bool disk_low() const = 0;
-  // Returns whether the disk is so full that snapshots should be deleted to leave room for
-  // compactions.
-  [[nodiscard]] virtual bool should_delete_snapshots() const { return disk_low(); }
 
   using BuildCallback = std::function<void(Result<BuiltSnapshot>)>;
   using ReceiveCallback = std::function<void(Result<std::shared_ptr<SnapshotWriter>>)>;
   // Builds a snapshot of the group, and stores `membership` in the snapshot.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) = 0;
   // Replaces the checkpoint: a copy of all groups on disk, for an administrator. `done` gets its path.
+  // The store deletes it when disk space runs short, or is reclaimed on request.
   virtual void write_checkpoint(std::function<void(Result<std::string>)> done) = 0;
-  virtual void remove_checkpoint() = 0;
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;
   // Replaces the group's state and log with the snapshot, once all earlier appends and applies have

@@ -423,9 +423,8 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     return environment_.config.limits.request_timeout_secs * 1000 +
            kSlowWriteTimeoutFactor * environment_.write_limits.slow_write_duration_ms();
   }
-  // Releases unused snapshots, compacts this node's storage, and passes the result to `send_reply`.
+  // Compacts this node's storage, and passes the result to `send_reply`.
   void compact_storage(const std::function<void(CallReply)>& send_reply) {
-    environment_.snapshot_exchange.release_unused_snapshots();
     environment_.storage.reclaim_disk_space([this, send_reply](const Result<void>& result) {
       CallReply reply{CallStatus::kAccepted};
       if (!result)
