@@ -84,11 +84,11 @@ class WatchedStore final : public tests::FakeStore {
     return node_.should_wait_for_election(group);
   }
   [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
-    return node_.cached_rows(group);
+    return *node_.live_shard(group).rows;
   }
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
       GroupId group) const override {
-    return node_.database_storage_numbers(group);
+    return *node_.live_shard(group).storage_numbers;
   }
   [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
     return node_.open_view(group, database);
@@ -105,7 +105,7 @@ class WatchedStore final : public tests::FakeStore {
     node_.pause_before_write(group, write, std::move(callback));
   }
   [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
-    return node_.key_access_times(group);
+    return node_.live_shard(group).key_access_times;
   }
   void read_from_disk(GroupId group, DiskReadKind how,
                       std::function<void(const OrderedMap&)> work) override {

@@ -50,12 +50,14 @@ class FakeStore : public ReplicatedStore {
   }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }
   [[nodiscard]] bool has_loaded_acl_users() override { return true; }
-  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
-      GroupId /*group*/) const override {
+  [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
+  [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(
+      GroupId /*group*/) const {
     return default_instance<DatabaseStorageNumbers>();
   }
-  [[nodiscard]] std::mutex& visibility_mutex(GroupId /*group*/) override {
-    return default_instance<std::mutex>();
+  [[nodiscard]] LiveShard live_shard(GroupId group) override {
+    return {&cached_rows(group), &default_instance<std::mutex>(), &database_storage_numbers(group),
+            key_access_times(group)};
   }
   // The view is valid only until the rows change.
   [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
@@ -71,7 +73,7 @@ class FakeStore : public ReplicatedStore {
   }
   [[nodiscard]] bool can_pause_before_writes(GroupId /*group*/) const override { return false; }
   void pause_before_write(GroupId, WriteTicket, ApplyPauses::Callback) override { std::abort(); }
-  [[nodiscard]] KeyAccessTimes* key_access_times(GroupId /*group*/) override { return nullptr; }
+  [[nodiscard]] virtual KeyAccessTimes* key_access_times(GroupId /*group*/) { return nullptr; }
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId /*group*/,
                                                     bool /*read_only*/) const override {
     return {};

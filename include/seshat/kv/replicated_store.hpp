@@ -54,6 +54,17 @@ struct ShardView {
   std::uint64_t flushed_bytes = 0;  // see Storage::flushed_bytes(); set only by hold_view()
 };
 
+// The parts of a shard that reads on the event loop use. The pointers stay valid.
+struct LiveShard {
+  // It never reads the disk. Looking up a row that is not cached returns kNotInMemory.
+  const OrderedMap* rows = nullptr;
+  // Keeps the rows, their storage numbers, the access state and the applied time from changing.
+  // Hold it for one short read.
+  std::mutex* visibility_mutex = nullptr;
+  const DatabaseStorageNumbers* storage_numbers = nullptr;  // any thread may use these two
+  KeyAccessTimes* key_access_times = nullptr;               // for OBJECT IDLETIME; may be null
+};
+
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).
 class RemoteReadHandler {
  public:
@@ -104,7 +115,7 @@ class ReplicatedStore {
   // Cluster client whose slot map is that old may still list this node as the master.
   [[nodiscard]] virtual bool may_have_led_within(GroupId group, std::uint64_t period_ms) const = 0;
   // Returns a number that changes each time this node gains a replica of the group. Returns 0 while
-  // this node has no replica. Without a replica, cached_rows() and read_from_disk() find no keys,
+  // this node has no replica. Without a replica, live_shard() and read_from_disk() find no keys,
   // and reads must use read_remotely().
   [[nodiscard]] virtual std::uint64_t replica_generation(GroupId group) const = 0;
   // Runs a read on the group's leader. `encoded_request` goes to the leader's RemoteReadHandler,
@@ -157,12 +168,7 @@ class ReplicatedStore {
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time. A node with a low disk can miss later changes.
   [[nodiscard]] virtual bool has_loaded_acl_users() = 0;
-  // Returns a view of the group's rows that never reads the disk. Looking up a row that is not
-  // cached returns kNotInMemory.
-  [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
-  // Returns the mutex that keeps cached_rows(), access_state(), database_storage_numbers() and the
-  // applied time from changing. Hold it for one short read.
-  [[nodiscard]] virtual std::mutex& visibility_mutex(GroupId group) = 0;
+  [[nodiscard]] virtual LiveShard live_shard(GroupId group) = 0;
   // Returns the group's present state, for work that read_from_disk() runs. Call it on that thread.
   [[nodiscard]] virtual ShardView open_view(GroupId group, std::uint32_t database) = 0;
   // The same for a read that runs later. The view becomes empty when the node is destroyed.
@@ -175,13 +181,6 @@ class ReplicatedStore {
   // Calls `callback` once, just before this node applies `write`, or when it gives up.
   virtual void pause_before_write(GroupId group, WriteTicket write,
                                   ApplyPauses::Callback callback) = 0;
-  // Returns the storage number of each database, which identifies it in row keys. Any thread may
-  // use the result.
-  [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(
-      GroupId group) const = 0;
-  // Returns the access times of keys for OBJECT IDLETIME, or null if they are not recorded. Any
-  // thread may use the result.
-  [[nodiscard]] virtual KeyAccessTimes* key_access_times(GroupId group) = 0;
   // Runs `work` on the thread pool, where lookups may wait for the disk.
   virtual void read_from_disk(GroupId group, DiskReadKind read_kind,
                               std::function<void(const OrderedMap&)> work) = 0;

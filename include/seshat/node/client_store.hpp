@@ -301,12 +301,11 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     knows_all_acl_users_ = acl_catch_up_index_ && raft.last_applied() >= *acl_catch_up_index_;
     return knows_all_acl_users_;
   }
-  // Returns the group's rows in memory. Lookups return kNotInMemory instead of reading the disk.
-  [[nodiscard]] const OrderedMap& cached_rows(GroupId group) const override {
-    return environment_.storage.nonblocking_view(group);
-  }
-  [[nodiscard]] std::mutex& visibility_mutex(GroupId group) override {
-    return environment_.storage.visibility_mutex(group);
+  [[nodiscard]] LiveShard live_shard(GroupId group) override {
+    Shard& shard = environment_.groups[group];
+    return {&environment_.storage.nonblocking_view(group),
+            &environment_.storage.visibility_mutex(group), &shard.database_storage_numbers(),
+            &shard.key_access_times()};
   }
   [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
     return environment_.groups[group].open_view(database);
@@ -341,14 +340,6 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
                           ApplyPauses::Callback callback) override {
     environment_.groups[group].replica().pause_before(
         write.index, write.forwarded_request_id, slow_leader_timeout_ms(), std::move(callback));
-  }
-  // Returns each database's storage number: the number that identifies the database in row keys.
-  [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers(
-      GroupId group) const override {
-    return environment_.groups[group].database_storage_numbers();
-  }
-  [[nodiscard]] KeyAccessTimes* key_access_times(GroupId group) override {
-    return &environment_.groups[group].key_access_times();
   }
   // Returns the state machine's time and the leader's time. A read uses both to check key expiry.
   [[nodiscard]] ExpiryCheckTimes expiry_check_times(GroupId group, bool read_only) const override {

@@ -126,7 +126,7 @@ class MovedRowsRetentionTask final : public MoveTask {
   // as successful, because the cluster abandons a shard only after all its keys have moved.
   void finish_abandoned_shard_move() {
     const auto applied_state =
-        detail::read_applied_state(store_.cached_rows(shard_), kAppliedStateRowKey);
+        detail::read_applied_state(*store_.live_shard(shard_).rows, kAppliedStateRowKey);
     if (!applied_state) return;
     MoveStep step{.kind = Kind::kFinish,
                   .routing_epoch = store_.routing_table().shard_map().routing_epoch,
@@ -335,7 +335,7 @@ class MoveRunner final : private MoveHost {
   [[nodiscard]] std::uint64_t estimate_move_size_bytes(GroupId shard,
                                                        const KeySet& keys) const override {
     const auto applied_state =
-        detail::read_applied_state(store_.cached_rows(shard), kAppliedStateRowKey);
+        detail::read_applied_state(*store_.live_shard(shard).rows, kAppliedStateRowKey);
     if (!applied_state || applied_state->key_count == 0) return 0;
     const std::size_t shard_slot_count =
         KeySet{store_.routing_table().find_group(shard)->slots}.to_bitset().count();

@@ -120,9 +120,7 @@ class ReadExecutor {
   std::uint64_t random_state_;
   // Cached pointers for the most recently read shard. They avoid repeated calls to the store.
   GroupId cached_group_;
-  std::mutex* visibility_mutex_ = nullptr;
-  const DatabaseStorageNumbers* storage_numbers_ = nullptr;
-  KeyAccessTimes* key_access_times_ = nullptr;
+  LiveShard shard_;
   const PublishedAccessState* published_access_state_ = nullptr;
 };
 
@@ -449,7 +447,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   scratch_.hits = scratch_.misses = scratch_.read_bytes = 0;
   scratch_.is_budget_exceeded = scratch_.has_script_drawn = false;
   std::unique_lock lock = lock_shard(route.group);
-  const std::uint32_t storage_number = storage_numbers_->storage_number(route.database);
+  const std::uint32_t storage_number = shard_.storage_numbers->storage_number(route.database);
   const ShardAccessState& access_state = *published_access_state_->current();
   if (!access_state.can_skip_key_checks(route.routing_epoch) &&
       access_state.check_access(read_write_set_of(command, args, route.database, route.scope),
@@ -459,10 +457,10 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    record_key_accesses(key_access_times_, command, args, storage_number);
+    record_key_accesses(shard_.key_access_times, command, args, storage_number);
   const std::size_t reply_size_before_command = reply.size();
   constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
-  const BudgetedMap budgeted_rows(host.store().cached_rows(route.group), kMaxReadBytes);
+  const BudgetedMap budgeted_rows(*shard_.rows, kMaxReadBytes);
   ReadCall call{budgeted_rows, args, route.slot, scratch_, expiry_times};
   call.first_key_position = read_detail::first_key_position(command);
   call.budget = {std::min(kMaxReadBytes, host.max_reply_bytes()), kMaxReadBytes, true};
@@ -470,7 +468,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   call.database_storage_number = storage_number;
   call.retry_args = retry_args;
   call.is_blocking_retry = is_blocking_retry;
-  call.key_access_times = key_access_times_;
+  call.key_access_times = shard_.key_access_times;
   if (deferred_time_ms != 0)
     call.expiry_clock = ExpiryCheckTimes{deferred_time_ms, deferred_time_ms, true};
   std::uint64_t next_random_state = random_state_;
@@ -509,22 +507,19 @@ inline bool ReadExecutor::are_keys_absent(const Route& route,
   if (!published_access_state_->current()->can_skip_key_checks(route.routing_epoch)) return false;
   StoredValue value;
   return std::ranges::all_of(keys, [&](const std::string& key) {
-    return read_value(requests_.host.store().cached_rows(route.group),
-                      storage_numbers_->storage_number(route.database), slot_of(key), key, scratch_,
-                      value) == Lookup::kAbsent;
+    return read_value(*shard_.rows, shard_.storage_numbers->storage_number(route.database),
+                      slot_of(key), key, scratch_, value) == Lookup::kAbsent;
   });
 }
 
 inline std::unique_lock<std::mutex> ReadExecutor::lock_shard(GroupId group) {
-  if (visibility_mutex_ == nullptr || cached_group_ != group) {
+  if (shard_.visibility_mutex == nullptr || cached_group_ != group) {
     ReplicatedStore& store = requests_.host.store();
-    visibility_mutex_ = &store.visibility_mutex(group);
-    storage_numbers_ = &store.database_storage_numbers(group);
-    key_access_times_ = store.key_access_times(group);
+    shard_ = store.live_shard(group);
     published_access_state_ = &store.access_state(group);
     cached_group_ = group;
   }
-  return std::unique_lock(*visibility_mutex_);
+  return std::unique_lock(*shard_.visibility_mutex);
 }
 
 // ---- ReadRequest --------------------------------------------------------------------------------
@@ -727,7 +722,7 @@ inline void ReadRequest::read_from_disk(DiskReadKind read_kind) {
                 disk_read_budget(read_kind),
                 expiry_times,
                 requests.host.limits(),
-                store.key_access_times(route.group),
+                store.live_shard(route.group).key_access_times,
                 requests.host.control().monitor_feed.has_clients(),
                 replica_generation()};
   auto read_task = [this, &store, read, is_wanted = wants_reply()](const OrderedMap&) mutable {

@@ -304,7 +304,7 @@ class TransactionExecutor {
   // Returns false unless the script is stored and can't write. A function can't be judged so,
   // because another client may have replaced it.
   [[nodiscard]] bool try_run_as_read_only(const Command& command, Args args, const Route& route) {
-    const OrderedMap& rows = requests_.host.store().cached_rows(route.group);
+    const OrderedMap& rows = *requests_.host.store().live_shard(route.group).rows;
     if (!is_read_only_script(rows, command, args[1])) return false;
     const std::string read_only_name = std::string(command.name) + "_ro";
     std::vector<std::string_view> read_only_args(args.begin(), args.end());
