@@ -24,14 +24,12 @@
 namespace seshat::add_ons {
 
 #ifdef SESHAT_SEPARATE_UNITS
-// clang-format off
-template <class = void> AddOn types();
-template <class = void> AddOn script();
-template <class = void> AddOn import();
-template <class = void> AddOn backup();
-template <class = void> AddOn sql();
-template <class = void> AddOn http();
-// clang-format on
+AddOn types();
+AddOn script();
+AddOn import();
+AddOn backup();
+AddOn sql();
+AddOn http();
 #endif
 
 [[nodiscard]] inline std::vector<AddOn> all() {

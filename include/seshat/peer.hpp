@@ -581,10 +581,11 @@ inline PeerOptions make_peer_options(const Config& config, const PeerSecurity& s
 
 }  // namespace peer_detail
 
-template <class>
-Result<std::unique_ptr<Network>> open_network(const Config& config, const PeerSecurity& security,
-                                              const Logger& logger, const NetworkSettings& settings,
-                                              PeerEvents& events) {
+inline Result<std::unique_ptr<Network>> open_network(const Config& config,
+                                                     const PeerSecurity& security,
+                                                     const Logger& logger,
+                                                     const NetworkSettings& settings,
+                                                     PeerEvents& events) {
   Result<std::unique_ptr<GrpcNetwork>> network = GrpcNetwork::start(
       peer_detail::make_peer_options(config, security, settings), events, logger);
   if (!network) return network.error();
@@ -613,8 +614,8 @@ class NullPeerEvents final : public PeerEvents {
 
 }  // namespace peer_detail
 
-template <class>
-std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& call, const PeerSecurity& security) {
+inline std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& call,
+                                                 const PeerSecurity& security) {
   PeerOptions options;
   options.self = call.request.from;
   options.listen_addr = "127.0.0.1:0";  // any free port; nobody connects to it

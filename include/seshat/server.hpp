@@ -45,16 +45,13 @@ class Server {
 
 // Loads the settings with load_settings(), and also checks client.acl_file. That check lives here
 // because it needs the server's command table.
-template <class = void>
 [[nodiscard]] Settings load_server_settings(const Arguments& arguments,
                                             const Environment& environment);
 
 // Creates a server: opens the data directory and the peer port. Also opens the client ports, unless
 // node.client_addr is empty. After an error, no thread is left running. `config` must outlive the
 // server. `credentials` holds the contents of the files named in `config`. `reload` reads the
-// configuration and credentials again. If `reload` is empty, the server handles no signals. The
-// function is a template so that it can be compiled in another translation unit.
-template <class = void>
+// configuration and credentials again. If `reload` is empty, the server handles no signals.
 [[nodiscard]] Result<std::unique_ptr<Server>> open_server(const Config& config,
                                                           const Credentials& credentials,
                                                           const Logger& logger,

@@ -652,8 +652,7 @@ inline Result<void> Store::open_groups(const std::vector<GroupInfo>& groups) {
   return {};
 }
 
-template <class>
-Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
+inline Result<std::unique_ptr<Storage>> open_storage(const Config& config) {
   Result<std::unique_ptr<Store>> store =
       Store::open(store_detail::store_options_from_config(config));
   if (!store) return store.error();

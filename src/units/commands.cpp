@@ -7,8 +7,8 @@
 #include "seshat/kv.hpp"
 
 namespace seshat {
-template std::vector<CommandTable> kv::core_command_tables<>();
-template AddOn add_ons::types<>();
-template AddOn add_ons::script<>();
-template AddOn add_ons::import <>();
+// Other units call these without seeing their bodies, so this one must keep a copy.
+[[gnu::used]] static constexpr std::tuple kSharedFunctions(&kv::core_command_tables,
+                                                           &add_ons::types, &add_ons::script,
+                                                           &add_ons::import);
 }  // namespace seshat

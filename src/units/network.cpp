@@ -3,8 +3,6 @@
 #include "seshat/peer.hpp"
 
 namespace seshat {
-template Result<std::unique_ptr<Network>> open_network<>(const Config&, const PeerSecurity&,
-                                                         const Logger&, const NetworkSettings&,
-                                                         PeerEvents&);
-template std::vector<Result<CallReply>> call_nodes<>(const MultiNodeCall&, const PeerSecurity&);
+// Other units call these without seeing their bodies, so this one must keep a copy.
+[[gnu::used]] static constexpr std::tuple kSharedFunctions(&open_network, &call_nodes);
 }  // namespace seshat

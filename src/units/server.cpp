@@ -7,13 +7,11 @@
 #include "seshat/server/open_server.hpp"
 
 namespace seshat {
-template Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint<>(HttpEndpoint::Options);
-template Result<std::unique_ptr<Server>> open_server<>(const Config&, const Credentials&,
-                                                       const Logger&, SettingsLoader);
-template Settings load_server_settings<>(const Arguments&, const Environment&);
+// Other units call these without seeing their bodies, so this one must keep a copy.
+[[gnu::used]] static constexpr std::tuple kSharedFunctions(&open_http_endpoint, &open_server,
+                                                           &load_server_settings, &all_commands,
+                                                           &add_ons::backup, &add_ons::http,
+                                                           &add_ons::sql);
 template const CommandIndex& server_detail::command_index<>();
-template AddOn add_ons::backup<>();
-template AddOn add_ons::http<>();
-template AddOn add_ons::sql<>();
 template ConfigLoadResult load_config<>(const Arguments&, const Environment&);
 }  // namespace seshat

@@ -3,6 +3,6 @@
 #include "seshat/add_ons/sql/server/service.hpp"
 
 namespace seshat {
-template Result<std::unique_ptr<SqlServer>> open_sql_server<>(SqlServer::Environment,
-                                                              const Logger&);
+// Other units call these without seeing their bodies, so this one must keep a copy.
+[[gnu::used]] static constexpr std::tuple kSharedFunctions(&open_sql_server);
 }  // namespace seshat

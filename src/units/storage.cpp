@@ -4,8 +4,8 @@
 #include "seshat/store.hpp"
 
 namespace seshat {
-template Result<std::unique_ptr<Storage>> open_storage<>(const Config&);
-template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
-template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
-template Result<void> rewrite_identity<>(const std::string&, const NodeIdentity&);
+// Other units call these without seeing their bodies, so this one must keep a copy.
+[[gnu::used]] static constexpr std::tuple kSharedFunctions(&open_storage, &examine_stopped_node,
+                                                           &recover_stopped_node,
+                                                           &rewrite_identity);
 }  // namespace seshat

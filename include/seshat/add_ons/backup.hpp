@@ -13,11 +13,10 @@
 
 namespace seshat::add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn backup() {
+[[nodiscard]] inline AddOn backup() {
   return {.name = "backup",
           .local_commands = {backup_commands::kCommands},
-          .open_on_node = &open_backups<>};
+          .open_on_node = &open_backups};
 }
 
 }  // namespace seshat::add_ons

@@ -140,8 +140,7 @@ inline void check_http_settings(ConfigValidator& validator) {
 
 namespace add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn http() {
+[[nodiscard]] inline AddOn http() {
   return {.name = "http",
           .settings = config::kHttpSettings,
           .check_settings = &config::check_http_settings,

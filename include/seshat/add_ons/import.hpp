@@ -11,8 +11,7 @@
 
 namespace seshat::add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn import() {
+[[nodiscard]] inline AddOn import() {
   return {.name = "import",
           .key_commands = {key_commands::kDumpRestoreCommands, import_commands::kCommands}};
 }

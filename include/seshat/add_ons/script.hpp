@@ -11,8 +11,7 @@
 
 namespace seshat::add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn script() {
+[[nodiscard]] inline AddOn script() {
   return {.name = "script",
           .key_commands = {function_commands::kCommands, script_commands::kCommands},
           .reserve_for_threads = &seshat::script::reserve_arenas};

@@ -167,13 +167,12 @@ inline void check_sql_settings(ConfigValidator& validator) {
 
 namespace add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn sql() {
+[[nodiscard]] inline AddOn sql() {
   return {.name = "sql",
           .local_commands = {kSqlCommands},
           .settings = config::kSqlSettings,
           .check_settings = &config::check_sql_settings,
-          .open_on_node = &seshat::sql::open_group<>,
+          .open_on_node = &seshat::sql::open_group,
           .open_on_server = &make_part<SqlOnServer>};
 }
 

@@ -26,8 +26,7 @@
 
 namespace seshat::add_ons {
 
-template <class = void>
-[[nodiscard]] AddOn types() {
+[[nodiscard]] inline AddOn types() {
   return {.name = "types",
           .key_commands = {
               bit_commands::kCommands, hyperloglog_commands::kCommands,

@@ -115,7 +115,6 @@ struct RecoveryPlan {
 // Plans how to form a new cluster from the surviving node's data, without changing that data.
 // `cluster_id` is 32 random hex digits, and `now_ms` is Unix time. Returns an error if some rows or
 // log entries can't be read.
-template <class = void>
 [[nodiscard]] Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor,
                                                  const std::string& cluster_id,
                                                  std::uint64_t now_ms);

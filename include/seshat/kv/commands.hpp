@@ -18,8 +18,7 @@
 
 namespace seshat::kv {
 
-// Returns the commands of the core. It is a template, so that only one unit has to compile them.
-template <class = void>
+// Returns the commands of the core.
 [[nodiscard]] std::vector<CommandTable> core_command_tables();
 
 // Returns the commands of the core, and of the installed add-ons in `list` (format/add_on_list.hpp).
@@ -47,8 +46,7 @@ inline const Command* find(Args args) { return command_index().find(args); }
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/kv/commands/string.hpp"
 
-template <class>
-std::vector<seshat::CommandTable> seshat::kv::core_command_tables() {
+inline std::vector<seshat::CommandTable> seshat::kv::core_command_tables() {
   return {string_commands::kCommands, key_commands::kCommands, key_commands::kScanCommands};
 }
 #endif

@@ -26,8 +26,7 @@ namespace seshat {
 
 // Opens the data directory and the peer port, and starts a node. `config` must outlive the node.
 // `http_addr` is the HTTP address to advertise to peers, or empty. After an error, no thread is
-// left running. This is a template so that it can be compiled in another translation unit.
-template <class = void>
+// left running.
 [[nodiscard]] Result<std::unique_ptr<LocalNode>> open_node(const Config& config,
                                                            const PeerSecurity& security,
                                                            const Logger& logger,

@@ -65,11 +65,11 @@ inline raft::Config make_raft_config(const Config& config) {
 
 }  // namespace node_detail
 
-template <class>
-Result<std::unique_ptr<LocalNode>> open_node(const Config& config, const PeerSecurity& security,
-                                             const Logger& logger,
-                                             LocalNode::EventLoopCallbacks callbacks,
-                                             std::string http_addr) {
+inline Result<std::unique_ptr<LocalNode>> open_node(const Config& config,
+                                                    const PeerSecurity& security,
+                                                    const Logger& logger,
+                                                    LocalNode::EventLoopCallbacks callbacks,
+                                                    std::string http_addr) {
   static const SystemClock clock;
   if (node_detail::uses_fused_multiply_add()) return Error{node_detail::kFusedMultiplyAddError};
   if (auto reserved = node_detail::reserve_for_threads(0); !reserved) return reserved.error();

@@ -101,9 +101,7 @@ struct NetworkSettings {
   std::size_t max_operation_size_bytes{};  // size of the largest operation that a message must hold
 };
 
-// Opens the peer port of the daemon. This function is a template so that its body (in peer.hpp) can
-// be compiled in another translation unit.
-template <class = void>
+// Opens the peer port of the daemon. The body is in peer.hpp.
 [[nodiscard]] Result<std::unique_ptr<Network>> open_network(const Config& config,
                                                             const PeerSecurity& security,
                                                             const Logger& logger,
@@ -123,14 +121,8 @@ struct MultiNodeCall {
 
 // Sends a request to the peer ports of other nodes, and blocks until all have answered or timed
 // out. Returns one result for each address, in the same order.
-template <class = void>
 [[nodiscard]] std::vector<Result<CallReply>> call_nodes(const MultiNodeCall& call,
                                                         const PeerSecurity& security);
-
-#ifdef SESHAT_SEPARATE_UNITS  // src/units/network.cpp compiles it
-extern template std::vector<Result<CallReply>> call_nodes<>(const MultiNodeCall&,
-                                                            const PeerSecurity&);
-#endif
 
 }  // namespace seshat
 

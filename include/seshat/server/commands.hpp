@@ -57,10 +57,7 @@ extern template const CommandIndex& command_index<>();
 
 }  // namespace server_detail
 
-template <class>
-CommandTable all_commands() {
-  return server_detail::command_index().all_commands();
-}
+inline CommandTable all_commands() { return server_detail::command_index().all_commands(); }
 
 // Returns the command or subcommand that a request names, or null if the name is unknown. Does not
 // check arguments or permissions.

@@ -327,7 +327,6 @@ class ServerControl {
 };
 
 // Returns all commands, sorted by name. Defined in server/commands.hpp.
-template <class = void>
 [[nodiscard]] CommandTable all_commands();
 
 // Common combinations of command flags. A command with kNoScriptLoadingStaleFlags may run even

@@ -15,16 +15,15 @@
 
 namespace seshat {
 
-template <class>
-Result<std::unique_ptr<Server>> open_server(const Config& config, const Credentials& credentials,
-                                            const Logger& logger, SettingsLoader reload) {
+inline Result<std::unique_ptr<Server>> open_server(const Config& config,
+                                                   const Credentials& credentials,
+                                                   const Logger& logger, SettingsLoader reload) {
   auto server = RedisServer::start(config, credentials, logger, std::move(reload));
   if (!server) return server.error();
   return std::unique_ptr<Server>(*std::move(server));
 }
 
-template <class>
-Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
+inline Settings load_server_settings(const Arguments& arguments, const Environment& environment) {
   return load_settings(arguments, environment, [](const std::string& path) -> Result<void> {
     const Result<AclFileUsers> users = read_users_from_file(path, all_commands());
     if (!users) return users.error();

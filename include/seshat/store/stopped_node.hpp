@@ -83,7 +83,6 @@ struct StoppedNodeSummary {
 
 // Describes the data directory of a stopped node, without changing it. An error says what is wrong
 // with the directory and what to do.
-template <class = void>
 [[nodiscard]] Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir);
 
 enum class RecoveryMode : std::uint8_t {
@@ -98,12 +97,10 @@ enum class RecoveryMode : std::uint8_t {
 // Recovers the node in `data_dir` as `mode` specifies, and returns the node's new state. The call
 // is safe to repeat after a crash at any moment. Changes nothing if the node is already the only
 // voter.
-template <class = void>
 [[nodiscard]] Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir,
                                                               RecoveryMode mode);
 
 // Replaces the identity in the data directory of a stopped node, in one durable write.
-template <class = void>
 [[nodiscard]] Result<void> rewrite_identity(const std::string& data_dir,
                                             const NodeIdentity& identity);
 
@@ -131,12 +128,6 @@ template <class = void>
 inline constexpr std::string_view kNothingToRecoverMessage =
     " contains nothing to recover, because this node never received any data. Use the directory of "
     "another node, or restore a backup";
-
-#ifdef SESHAT_SEPARATE_UNITS  // src/units/storage.cpp instantiates these templates
-extern template Result<StoppedNodeSummary> examine_stopped_node<>(const std::string&);
-extern template Result<StoppedNodeSummary> recover_stopped_node<>(const std::string&, RecoveryMode);
-extern template Result<void> rewrite_identity<>(const std::string&, const NodeIdentity&);
-#endif
 
 }  // namespace seshat
 

@@ -136,9 +136,7 @@ class Storage : public LogStore, public Applier, public SnapshotStore {
 };
 
 // Opens the data directory that `config` names, or returns the Error of Store::open(). The body is
-// in store.hpp. This function is a template so that the body can be compiled in another translation
-// unit.
-template <class = void>
+// in store.hpp.
 [[nodiscard]] Result<std::unique_ptr<Storage>> open_storage(const Config& config);
 
 }  // namespace seshat

@@ -104,8 +104,7 @@ class BackupsOnNode final : public NodeAddOn, public BackupSource {
                                   node_.logger}};
 };
 
-template <class>
-std::unique_ptr<NodeAddOn> open_backups(const NodeParts& node) {
+inline std::unique_ptr<NodeAddOn> open_backups(const NodeParts& node) {
   return std::make_unique<BackupsOnNode>(node);
 }
 

@@ -59,7 +59,6 @@ class BackupSource {
   [[nodiscard]] virtual SqlState sql_state() const = 0;
 };
 
-template <class = void>
 [[nodiscard]] std::unique_ptr<NodeAddOn> open_backups(const NodeParts& node);
 
 }  // namespace seshat

@@ -80,7 +80,6 @@ class HttpEndpoint {
 };
 
 // Creates the HTTP server for the admin pages.
-template <class = void>
 [[nodiscard]] Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(
     HttpEndpoint::Options options);
 

@@ -723,8 +723,7 @@ class HttpServer final : public HttpEndpoint {
   const std::string script_hashes_ = format_script_hashes(kRaftPage);
 };
 
-template <class>
-Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options options) {
+inline Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options options) {
   auto server = std::make_unique<HttpServer>(std::move(options));
   if (Result<void> start_result = server->start(); !start_result) return start_result.error();
   return std::unique_ptr<HttpEndpoint>(std::move(server));
@@ -732,8 +731,7 @@ Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options o
 
 #else
 
-template <class>
-Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options) {
+inline Result<std::unique_ptr<HttpEndpoint>> open_http_endpoint(HttpEndpoint::Options) {
   return Error{"this seshat was built without libmicrohttpd"};
 }
 

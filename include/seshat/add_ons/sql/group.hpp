@@ -133,7 +133,6 @@ class RaftGroupOwner {
 };
 
 // Returns null unless sql.enabled is set. add_ons/sql/on_node.hpp has the body.
-template <class = void>
 [[nodiscard]] std::unique_ptr<NodeAddOn> open_group(const NodeParts& node);
 
 }  // namespace seshat::sql

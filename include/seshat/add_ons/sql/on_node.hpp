@@ -50,8 +50,7 @@ class SqlOnNode final : public NodeAddOn, public sql::RaftGroupOwner {
                    node_.send_now, node_.run_or_post}};
 };
 
-template <class>
-std::unique_ptr<NodeAddOn> sql::open_group(const NodeParts& node) {
+inline std::unique_ptr<NodeAddOn> sql::open_group(const NodeParts& node) {
   return node.config.sql.enabled ? std::make_unique<SqlOnNode>(node) : nullptr;
 }
 

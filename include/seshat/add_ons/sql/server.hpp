@@ -51,9 +51,7 @@ class SqlServer {
   virtual void set_tls_context(std::shared_ptr<const tls::Context> tls) = 0;
 };
 
-// Creates the SQL server and opens its ports. This function is a template so that it can be
-// compiled in another translation unit.
-template <class = void>
+// Creates the SQL server and opens its ports.
 [[nodiscard]] Result<std::unique_ptr<SqlServer>> open_sql_server(SqlServer::Environment environment,
                                                                  const Logger& logger);
 

@@ -180,9 +180,8 @@ inline void plan_sole_voter_configuration(GroupId id, const SurvivingNode::Group
 
 }  // namespace recovery_detail
 
-template <class>
-Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor, const std::string& cluster_id,
-                                   std::uint64_t now_ms) {
+inline Result<RecoveryPlan> plan_recovery(const SurvivingNode& survivor,
+                                          const std::string& cluster_id, std::uint64_t now_ms) {
   const SurvivingNode::Group& system_group = survivor.groups.at(kSystemGroup);
   DryRunBatch system_rows(*system_group.rows);
   SystemStateMachine state_machine;

@@ -413,18 +413,16 @@ namespace recovery_detail {
 
 }  // namespace recovery_detail
 
-template <class>
-Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
+inline Result<StoppedNodeSummary> examine_stopped_node(const std::string& data_dir) {
   return OfflineRecovery::examine_data_dir(recovery_detail::options_for(data_dir));
 }
 
-template <class>
-Result<void> rewrite_identity(const std::string& data_dir, const NodeIdentity& identity) {
+inline Result<void> rewrite_identity(const std::string& data_dir, const NodeIdentity& identity) {
   return OfflineRecovery::rewrite_identity(recovery_detail::options_for(data_dir), identity);
 }
 
-template <class>
-Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir, RecoveryMode mode) {
+inline Result<StoppedNodeSummary> recover_stopped_node(const std::string& data_dir,
+                                                       RecoveryMode mode) {
   const StoreOptions options = recovery_detail::options_for(data_dir);
   if (mode == RecoveryMode::kDryRun) return OfflineRecovery::dry_run(options);
   return mode == RecoveryMode::kTakeOverShards ? OfflineRecovery::allow_shard_takeover(options)

@@ -539,8 +539,7 @@ inline sql::Metrics Service::metrics() const {
 
 }  // namespace seshat::sql_server
 
-template <class>
-seshat::Result<std::unique_ptr<seshat::SqlServer>> seshat::open_sql_server(
+inline seshat::Result<std::unique_ptr<seshat::SqlServer>> seshat::open_sql_server(
     SqlServer::Environment environment, const Logger& logger) {
   auto home =
       postgres::PostgresHome::open(environment.config.node.data_dir, environment.config.sql.user);
