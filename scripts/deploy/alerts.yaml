@@ -178,13 +178,14 @@ groups:
         expr: >-
           seshat_sql_outbox_waiting > 1000
           or (seshat_sql_outbox_waiting > 0 and rate(seshat_sql_outbox_executed_total[5m]) == 0)
+          or seshat_sql_outbox_fails == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The at_commit commands of {{ $value }} transactions have not run"
           description: >-
             The commands are kept, but their keys are out of date. Usually a shard takes no writes: `seshat status`
-            shows whether it has a leader. Also look for full disks.
+            shows whether it has a leader. Also look for full disks, and for a problem in `seshat sql status`.
 
       - alert: SeshatSqlOutboxFailed
         expr: sum by (job) (increase(seshat_sql_outbox_failed_total[15m])) > 0

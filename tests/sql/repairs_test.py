@@ -218,9 +218,11 @@ def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster):
         node.stop(signal.SIGTERM)
         node.start()
         require(lambda refusals=refusals: node.count("a user has had them") > refusals, f"the node refuses the {name}", 30)
+        contains(node.page("/metrics"), "\nseshat_sql_outbox_fails 1")
         mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
         require(lambda mend=mend: node.try_sql(*mend, "SELECT 1", **admin), "the administrator takes the tables")
         require(lambda name=name: node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{name}')", **shop), "at_commit works again", 30)
+        require(lambda: "\nseshat_sql_outbox_fails 0" in node.page("/metrics"), "the metric shows that")
         same(node.sql("SHOW is_superuser", **shop), [("off",)])
 
 

@@ -36,6 +36,7 @@ struct Metrics {
   // Counts PostgreSQL failures and failed attempts to copy the database.
   std::uint64_t postgres_failure_count = 0;
   // The number of SQL transactions whose Redis commands have not run yet.
+  bool is_outbox_failing = false;
   std::uint64_t outbox_pending_transaction_count = 0;
   std::uint64_t outbox_executed_command_count = 0;
   std::uint64_t outbox_failed_command_count = 0;
@@ -79,6 +80,8 @@ inline void append_metrics(const Metrics& sql, std::vector<Metric>& out) {
       {"seshat_sql_connections", "gauge", "Connected SQL clients", sql.connection_count},
       {"seshat_sql_failures_total", "counter",
        "Failures of PostgreSQL, and of attempts to get a copy", sql.postgres_failure_count},
+      {"seshat_sql_outbox_fails", "gauge", "1 if this node can't read an outbox",
+       sql.is_outbox_failing ? 1U : 0U},
       {"seshat_sql_outbox_waiting", "gauge",
        "Transactions whose commands of at_commit have not run",
        sql.outbox_pending_transaction_count},

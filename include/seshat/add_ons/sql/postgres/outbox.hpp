@@ -441,12 +441,12 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
   worker.is_connected = true;
   const bool saved_in_flight_flag = std::exchange(worker.may_have_batch_in_flight, true);
   unscanned_databases_.erase(database_oid);
-  errors_by_database_.erase(database_oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> pending_xids =
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
   if (!pending_xids) worker.may_have_batch_in_flight = saved_in_flight_flag;
   if (!pending_xids) return pending_xids.error();
+  errors_by_database_.erase(database_oid);
   worker.open_xids.merge(*pending_xids);
   worker.open_xids.insert(worker.undelivered_xids.begin(), worker.undelivered_xids.end());
   while (!is_stopping_) {

@@ -522,8 +522,10 @@ inline sql::Metrics Service::metrics() const {
   metrics.is_archiving_failing = !wal_archiver_.unhealthy_reason().empty();
   metrics.archive_lag_secs = wal_archiver_.lag_secs();
   metrics.archive_gap_count = wal_archiver_.wal_gap_count();
-  metrics.outbox_pending_transaction_count =
-      status->primary_services ? status->primary_services->outbox.pending_transaction_count() : 0;
+  if (const auto& primary = status->primary_services) {
+    metrics.is_outbox_failing = !primary->outbox.any_worker_error().empty();
+    metrics.outbox_pending_transaction_count = primary->outbox.pending_transaction_count();
+  }
   metrics.has_database_copy = has_database_copy(status->own_report());
   for (const auto& [node, report] : status->reports)
     metrics.database_copy_count += has_database_copy(report) ? 1 : 0;
