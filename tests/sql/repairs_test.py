@@ -243,6 +243,19 @@ def test_a_repair_keeps_grants_and_dumps_have_them(start_cluster):
 
 
 @pytest.mark.waits
+def test_a_dump_restores_however_it_refers_to_the_schema(start_cluster, tmp_path):
+    node = start_cluster(1, WITH_ADMIN).primary()
+    changes = [("REVOKE USAGE ON SCHEMA seshat FROM seshat_keys", []), ("GRANT USAGE ON SCHEMA seshat TO PUBLIC", ["--quote-all-identifiers"]),
+               ("GRANT SELECT ON seshat.commits TO PUBLIC", []), ("CREATE VIEW v AS TABLE information_schema.seshat_outbox", [])]  # fmt: skip
+    for number, (change, flags) in enumerate(changes):
+        node.sql(f"CREATE DATABASE old{number}", f"CREATE DATABASE new{number}", **ADMIN)
+        node.sql("SELECT seshat.get('k')", change, **{**ADMIN, "dbname": f"old{number}"})
+        done(node.run_tool("pg_dump", *flags, "-Fc", "-f", tmp_path / "dump", f"old{number}"))
+        done(node.run_tool("pg_restore", "-d", f"new{number}", tmp_path / "dump"))
+    same(node.sql("SELECT has_schema_privilege('seshat_keys', 'seshat', 'USAGE')", **{**ADMIN, "dbname": "new0"}), [(False,)])
+
+
+@pytest.mark.waits
 def test_a_trigger_that_is_older_than_its_right(start_cluster):
     """its error brings the schema, also after a rename"""
     node = start_cluster(1, WITH_ADMIN).primary()

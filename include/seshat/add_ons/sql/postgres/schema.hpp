@@ -253,15 +253,19 @@ inline constexpr std::string_view kDescribeSchemaQuery =
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";
 
-// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox".
+// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox", or another
+// way in which a dump can refer to the schema.
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
+  for (const char* name :
+       {"ON SCHEMA seshat ", "ON SCHEMA \"seshat\"", "seshat_outbox", "seshat_commits"})
+    if (text.find(name) != text.npos) return true;
   for (std::size_t dot = text.find('.', 6); dot != text.npos; dot = text.find('.', dot + 1)) {
     const std::size_t end = dot > 6 && text[dot - 1] == '"' ? dot - 1 : dot;
     if (!equals_ignoring_case(text.substr(end - 6, 6), "seshat")) continue;
     const std::string rest =
         to_lower(text.substr(dot + (text.substr(dot, 2) == ".\"" ? 2 : 1), 16));
-    for (const char* name : {"at_commit", "call", "forget_errors", "get", "hash", "list", "outbox",
-                             "set", "sorted_set"}) {
+    for (const char* name : {"at_commit", "call", "commits", "forget_errors", "get", "hash", "list",
+                             "outbox", "outbox_ids", "set", "sorted_set"}) {
       if (rest.substr(0, rest.find_first_not_of("abcdefghijklmnopqrstuvwxyz_")) == name)
         return true;
     }
