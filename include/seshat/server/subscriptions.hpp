@@ -185,12 +185,6 @@ class Subscriptions {
     if (!cursor.is_finished) cursor.next_pattern = pattern_entry->first;
     return step_count;
   }
-  // Calls `visit` for all subscribers of the message, with no limit on the work.
-  template <class Visit>
-  void visit_all_receivers(const PublishedMessage& message, Visit visit) const {
-    MatchCursor cursor;
-    (void)visit_receivers(message, cursor, GlobMatcher::kUnlimited, visit);
-  }
 
   [[nodiscard]] bool empty() const {
     return std::ranges::all_of(subscribers_by_kind_, [](const SubscribersByName& subscribers) {

@@ -66,7 +66,6 @@ class SnapshotTotals {
     metadata.size_bytes = size_bytes_;
     metadata.checksum = checksum_;
   }
-  [[nodiscard]] std::uint64_t row_count() const { return row_count_; }
   [[nodiscard]] std::uint64_t size_bytes() const { return size_bytes_; }
   // Returns whether the rows seen so far have the count, size and checksum that `metadata` states.
   [[nodiscard]] bool matches(const SnapshotMetadata& metadata) const {

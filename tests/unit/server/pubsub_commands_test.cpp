@@ -52,14 +52,16 @@ class Node final : public ConnectionHost {
   // As server/clients.hpp does it.
   std::size_t deliver(const PublishedMessage& message) {
     std::size_t receivers = 0;
-    server.subscriptions.visit_all_receivers(message, [&](const auto* pattern, const auto& ids) {
-      for (const std::uint64_t id : ids) {
-        Connection& connection = client(id).connection();
-        connection.send_push_message(std::make_shared<const std::string>(
-            encode_pubsub_message(message, pattern, connection.session().protocol)));
-        ++receivers;
-      }
-    });
+    Subscriptions::MatchCursor cursor;
+    (void)server.subscriptions.visit_receivers(
+        message, cursor, GlobMatcher::kUnlimited, [&](const auto* pattern, const auto& ids) {
+          for (const std::uint64_t id : ids) {
+            Connection& connection = client(id).connection();
+            connection.send_push_message(std::make_shared<const std::string>(
+                encode_pubsub_message(message, pattern, connection.session().protocol)));
+            ++receivers;
+          }
+        });
     return receivers;
   }
 

@@ -23,11 +23,13 @@ using Receiver = std::pair<std::uint64_t, std::string>;
 std::vector<Receiver> receivers(const Subscriptions& subscriptions, std::string_view channel,
                                 bool is_sharded = false) {
   std::vector<Receiver> found;
-  subscriptions.visit_all_receivers({channel, "text", is_sharded},
-                                    [&](const std::string* pattern, auto& ids) {
-                                      for (const std::uint64_t id : ids)
-                                        found.emplace_back(id, pattern ? *pattern : "");
-                                    });
+  Subscriptions::MatchCursor cursor;
+  (void)subscriptions.visit_receivers({channel, "text", is_sharded}, cursor,
+                                      GlobMatcher::kUnlimited,
+                                      [&](const std::string* pattern, auto& ids) {
+                                        for (const std::uint64_t id : ids)
+                                          found.emplace_back(id, pattern ? *pattern : "");
+                                      });
   std::ranges::sort(found);
   return found;
 }
