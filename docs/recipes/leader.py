@@ -72,6 +72,8 @@ def leader(nodes):
             with redis.Redis(host, port, socket_timeout=1) as node:
                 if address := node.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"):
                     return address[0].decode(), int(address[1])
+        except redis.AuthenticationError:
+            raise
         except (redis.ConnectionError, redis.TimeoutError):
             continue
     raise redis.ConnectionError("no node knows a leader")

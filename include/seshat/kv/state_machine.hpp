@@ -622,9 +622,9 @@ inline Result<void> KeyValueStateMachine::execute_command(const EntryContext& co
            std::min(kMaxDatabases, kStandardDatabaseCount + context.operation.extra_database_count),
            context.operation.subscribers, context.operation.add_ons});
   if (is_known_command) return {};
-  return Error{"this version of seshat does not know the command '" +
+  return Error{"this program does not know the command '" +
                std::string(args.empty() ? std::string_view() : args[0]) +
-               "': use the newer version that wrote it"};
+               "': use the newer version that wrote it, with all its add-ons"};
 }
 
 inline Result<Outcome> KeyValueStateMachine::run_single_command(const EntryContext& context) {
