@@ -135,6 +135,10 @@ def test_users_gain_nothing_from_a_repair(start_cluster):
         "renamed": ("ALTER SCHEMA seshat RENAME TO former", "CREATE SCHEMA seshat;" + TRAP.format(outbox="seshat.outbox")),
         "no_language": ("DROP EXTENSION plpgsql CASCADE",
                         "CREATE EXTENSION plpgsql; CREATE SCHEMA seshat; ALTER EXTENSION plpgsql ADD SCHEMA seshat;" + TRAP.format(outbox="seshat.outbox")),
+        "laundered": ("DROP EXTENSION plpgsql CASCADE; GRANT CREATE ON DATABASE laundered TO pg_database_owner",
+                      "SET ROLE pg_database_owner; CREATE EXTENSION plpgsql; CREATE SCHEMA seshat; GRANT USAGE ON SCHEMA seshat TO PUBLIC;"
+                      "CREATE FUNCTION seshat.call(VARIADIC command text[]) RETURNS SETOF text LANGUAGE sql AS $$ SELECT 'stub' $$;"
+                      "ALTER EXTENSION plpgsql ADD SCHEMA seshat; ALTER EXTENSION plpgsql ADD FUNCTION seshat.call"),
         "no_tables": ("ALTER SCHEMA seshat RENAME TO former; ALTER SCHEMA information_schema RENAME TO former_tables",
                       "CREATE SCHEMA seshat; CREATE SCHEMA information_schema; GRANT USAGE ON SCHEMA information_schema TO PUBLIC;"
                       + TRAP.format(outbox="information_schema.seshat_outbox")),
@@ -152,6 +156,22 @@ def test_users_gain_nothing_from_a_repair(start_cluster):
     node.sql("CREATE DATABASE scanned", **APP)  # it waits until the node has looked into all databases
     same(node.sql("SHOW is_superuser", **shop), [("off",)])
     contains(refusal(node, "SELECT seshat.at_commit('SET', 'k', 'v')", **web), "permission denied")
+    same(node.sql("SELECT seshat.call('GET', 'k')", **{**shop, "dbname": "laundered"}), [("stub",)])
+
+
+@pytest.mark.waits
+def test_the_upgrade_accepts_a_plain_check_and_enables_no_planted_trigger(start_cluster):
+    cluster = start_cluster(1, WITH_ADMIN)
+    node, outbox = cluster.primary(), "information_schema.seshat_outbox"
+    shop = node.add_user("shop", "seshat_keys")
+    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (size < 100000)", f"DROP TRIGGER take_turn ON {outbox}",
+             "CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ALTER ROLE shop SUPERUSER; RETURN NULL; END $$",
+             f"CREATE TRIGGER take_turn AFTER UPDATE ON {outbox} FOR EACH ROW EXECUTE FUNCTION trap()", **{**ADMIN, "dbname": "shop"})  # fmt: skip
+    node.stop(signal.SIGTERM)
+    node.start()
+    await_service(cluster)
+    node.sql("SELECT seshat.at_commit('SET', 'k', 'v')", **shop)
+    same(node.sql("SELECT seshat.get('k'), current_setting('is_superuser')", **shop), [("v", "off")])
 
 
 @pytest.mark.waits
@@ -197,13 +217,14 @@ TRAPS = {
     "trigger": ["CREATE TRIGGER t AFTER DELETE ON {commits} EXECUTE FUNCTION public.trap()", "ALTER TABLE {commits} ENABLE ALWAYS TRIGGER t"],
     "rule": ["CREATE RULE t AS ON DELETE TO {commits} DO ALSO SELECT public.bait()", "ALTER TABLE {commits} ENABLE ALWAYS RULE t"],
     "check": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (public.bait()) NOT VALID"],
+    "index": ["CREATE INDEX t ON {commits} (satisfies_hash_partition(turn::oid, 2, 0, turn)) WHERE false"],  # it can run a partition key
     "statistics": ["CREATE STATISTICS public.t ON (public.bait() OR xid > 0) FROM {commits}"],
     "child": ["CREATE TABLE public.t (CHECK (public.bait())) INHERITS ({outbox})"],
 }
 
 
 @pytest.mark.waits
-def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster):
+def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster, tmp_path):
     """the node takes no table from a user, and none with code from seshat_owner, as in 1.2"""
     node = start_cluster(1, WITH_ADMIN).primary()
     shop, admin = node.add_user("shop", "seshat_keys"), {**ADMIN, "dbname": "shop"}
@@ -213,13 +234,15 @@ def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster):
         refusals, owner = node.count("a user has had them"), "shop" if name == "trigger" else "seshat_owner"
         functions = [f"CREATE OR REPLACE FUNCTION public.{each} LANGUAGE plpgsql AS $$ BEGIN IF session_user = 'seshat_admin' THEN ALTER ROLE shop SUPERUSER; END IF; RETURN NULL; END $$"
                      for each in ("trap() RETURNS trigger", "bait() RETURNS boolean")]  # fmt: skip
-        node.sql("BEGIN", *(f"ALTER TABLE {table} OWNER TO shop" for table in tables.values()), "SET LOCAL ROLE shop", *functions,
+        node.sql("BEGIN", "GRANT CREATE ON SCHEMA information_schema TO shop", *(f"ALTER TABLE {table} OWNER TO shop" for table in tables.values()), "SET LOCAL ROLE shop", *functions,
                  *(each.format(**tables) for each in statements), "RESET ROLE", *(f"ALTER TABLE {table} OWNER TO {owner}" for table in tables.values()), "COMMIT", **admin)  # fmt: skip
         node.stop(signal.SIGTERM)
         node.start()
         require(lambda refusals=refusals: node.count("a user has had them") > refusals, f"the node refuses the {name}", 30)
         contains(node.page("/metrics"), "\nseshat_sql_outbox_fails 1")
-        mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
+        if name == "trigger":  # the node can't know which commands have run, so a restore could run them again
+            contains(node.seshat("backup", tmp_path / "backup").stderr, "a user has had them")
+        mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", "DROP INDEX IF EXISTS information_schema.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
         require(lambda mend=mend: node.try_sql(*mend, "SELECT 1", **admin), "the administrator takes the tables")
         require(lambda name=name: node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{name}')", **shop), "at_commit works again", 30)
         require(lambda: "\nseshat_sql_outbox_fails 0" in node.page("/metrics"), "the metric shows that")
@@ -246,7 +269,8 @@ def test_a_repair_keeps_grants_and_dumps_have_them(start_cluster):
 def test_a_dump_restores_however_it_refers_to_the_schema(start_cluster, tmp_path):
     node = start_cluster(1, WITH_ADMIN).primary()
     changes = [("REVOKE USAGE ON SCHEMA seshat FROM seshat_keys", []), ("GRANT USAGE ON SCHEMA seshat TO PUBLIC", ["--quote-all-identifiers"]),
-               ("GRANT SELECT ON seshat.commits TO PUBLIC", []), ("CREATE VIEW v AS TABLE information_schema.seshat_outbox", [])]  # fmt: skip
+               ("GRANT SELECT ON seshat.commits TO PUBLIC", []), ("GRANT ALL ON ALL FUNCTIONS IN SCHEMA seshat TO PUBLIC", []),
+               ("CREATE PUBLICATION p FOR TABLES IN SCHEMA seshat", []), ("CREATE VIEW v AS TABLE information_schema.seshat_outbox", [])]  # fmt: skip
     for number, (change, flags) in enumerate(changes):
         node.sql(f"CREATE DATABASE old{number}", f"CREATE DATABASE new{number}", **ADMIN)
         node.sql("SELECT seshat.get('k')", change, **{**ADMIN, "dbname": f"old{number}"})

@@ -368,8 +368,11 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
   }
   SessionState& session_state = worker->sessions[pid];
   if (warning.empty()) warning = std::exchange(session_state.error, {});
-  std::erase_if(session_state.should_wait_by_xid,
-                [&](const auto& entry) { return !worker->open_xids.contains(entry.first); });
+  // A failing worker sees no transaction end, so each later statement would wait again.
+  std::erase_if(session_state.should_wait_by_xid, [&](const auto& entry) {
+    return !worker->open_xids.contains(entry.first) ||
+           (!warning.empty() && errors_by_database_.contains(database_oid));
+  });
   if (session_state.should_wait_by_xid.empty()) worker->sessions.erase(pid);
   return warning;
 }
@@ -439,12 +442,11 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
                            environment_.database_history_id + "/" + std::to_string(database_oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
-  const bool saved_in_flight_flag = std::exchange(worker.may_have_batch_in_flight, true);
+  worker.may_have_batch_in_flight = true;  // until the table shows that there is none
   unscanned_databases_.erase(database_oid);
   state_changed_.notify_all();
   Result<std::set<Xid>> pending_xids =
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
-  if (!pending_xids) worker.may_have_batch_in_flight = saved_in_flight_flag;
   if (!pending_xids) return pending_xids.error();
   errors_by_database_.erase(database_oid);
   worker.open_xids.merge(*pending_xids);

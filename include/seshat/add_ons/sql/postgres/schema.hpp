@@ -188,7 +188,7 @@ BEGIN
     CREATE CONSTRAINT TRIGGER take_turn AFTER INSERT ON information_schema.seshat_outbox INITIALLY DEFERRED
       FOR EACH ROW EXECUTE FUNCTION seshat.take_turn();
   END IF;
-  IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn' AND tgenabled <> 'A') THEN
+  IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = outbox AND tgname = 'take_turn' AND tgenabled <> 'A' AND tgtype & 24 = 0) THEN  -- the node's DELETE and UPDATE must fire none
     ALTER TABLE information_schema.seshat_outbox ENABLE ALWAYS TRIGGER take_turn;
   END IF;
   FOR each IN SELECT oid, oid::regprocedure AS name, prosecdef AND proname <> 'connect' AS runs_as_owner FROM pg_proc WHERE oid = ANY (functions) LOOP
@@ -253,22 +253,22 @@ inline constexpr std::string_view kDescribeSchemaQuery =
         ARRAY(SELECT tgenabled FROM pg_trigger WHERE tgrelid = c.oid ORDER BY tgname)) FROM pg_class c WHERE oid = ANY (own)
   ) AS lines(line))sql";
 
-// Returns whether `text` contains a name such as seshat.get or "seshat"."outbox", or another
-// way in which a dump can refer to the schema.
+// Returns whether `text` refers to Seshat's schema, as seshat.get, "seshat"."outbox" or a dump's grant
+// does. A setting such as seshat.wait does not count.
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
-  for (const char* name :
-       {"ON SCHEMA seshat ", "ON SCHEMA \"seshat\"", "seshat_outbox", "seshat_commits"})
+  for (const char* name : {"N SCHEMA seshat ", "N SCHEMA seshat;", "N SCHEMA \"seshat\"",
+                           "seshat_outbox", "seshat_commits"})
     if (text.find(name) != text.npos) return true;
   for (std::size_t dot = text.find('.', 6); dot != text.npos; dot = text.find('.', dot + 1)) {
     const std::size_t end = dot > 6 && text[dot - 1] == '"' ? dot - 1 : dot;
     if (!equals_ignoring_case(text.substr(end - 6, 6), "seshat")) continue;
-    const std::string rest =
-        to_lower(text.substr(dot + (text.substr(dot, 2) == ".\"" ? 2 : 1), 16));
+    std::string rest = to_lower(text.substr(dot + 1, 66));
+    std::erase(rest, '"');
+    const std::size_t size = rest.find_first_not_of("abcdefghijklmnopqrstuvwxyz_0123456789");
+    if (size != rest.npos && rest[size] == '(') return true;
     for (const char* name : {"at_commit", "call", "commits", "forget_errors", "get", "hash", "list",
-                             "outbox", "outbox_ids", "set", "sorted_set"}) {
-      if (rest.substr(0, rest.find_first_not_of("abcdefghijklmnopqrstuvwxyz_")) == name)
-        return true;
-    }
+                             "outbox", "outbox_ids", "set", "sorted_set"})
+      if (rest.substr(0, size) == name) return true;
   }
   return false;
 }
@@ -279,13 +279,15 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 // - Release 1.1 let the database's owner drop extensions that it could not create again.
 // - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
 //   ALTER TABLE would wait for a user's locks, so this changes the catalog. It skips a table to which
-//   somebody has attached code, or still may, because that code would run as the new owner.
+//   somebody has attached code, or still may, because that code would run as the new owner. Any call of
+//   a function counts, since some of PostgreSQL's own can run a user's.
 inline constexpr std::string_view kAdjustPrivilegesSql =
     R"sql(DO $$ DECLARE id regprocedure; t regclass; BEGIN
   FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
     CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = t AND tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT FROM pg_rewrite WHERE ev_class = t
-      UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('c', 'f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
-      UNION ALL SELECT FROM pg_index JOIN pg_depend ON objid = indexrelid WHERE indrelid = t AND refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass)
+      UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
+      UNION ALL SELECT FROM (SELECT indexrelid, concat(indexprs, indpred) FROM pg_index WHERE indrelid = t UNION ALL SELECT oid, conbin::text FROM pg_constraint WHERE conrelid = t AND contype = 'c') AS x(object, tree)
+        WHERE tree ~ 'FUNCEXPR' OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
       UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
       UNION ALL SELECT FROM pg_locks WHERE relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
@@ -298,7 +300,7 @@ inline constexpr std::string_view kAdjustPrivilegesSql =
       WHERE proname = 'pg_logical_emit_message' AND oid < 16384 AND proacl IS NULL LOOP
     EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC; GRANT EXECUTE ON FUNCTION %1$s TO seshat_owner', id);
   END LOOP;
-  UPDATE pg_extension SET extowner = 10 WHERE extowner = 'pg_database_owner'::regrole
+  UPDATE pg_extension SET extowner = 10 WHERE extowner = 'pg_database_owner'::regrole AND extname <> 'plpgsql'  -- see kOwnObjectsQuery
     AND NOT EXISTS (SELECT FROM pg_prepared_xacts);
 END $$;
 )sql";

@@ -376,9 +376,10 @@ inline Session::MaybeFatalError Session::pause_outbox_for_backup() {
     (void)client_pipe_->write(pgwire::MessageBuilder().add_bytes("I").to_message('Z'));
   }
   primary_services_->outbox.resume();
-  return is_paused
-             ? MaybeFatalError()
-             : make_cannot_connect_error("commands of at_commit are waiting for their shards");
+  if (is_paused) return {};
+  const std::string error = primary_services_->outbox.any_worker_error();
+  return make_cannot_connect_error("commands of at_commit are waiting" +
+                                   (error.empty() ? " for their shards" : ": " + error));
 }
 
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
