@@ -497,6 +497,8 @@ TEST_CASE("the HTTP endpoint needs a port of its own, and a password if others c
   }
   CHECK_THAT(refusal_of_flags({"--http-addr=0.0.0.0:6379"}),
              ContainsSubstring("must differ from the port of node.client_addr"));
+  CHECK_THAT(refusal_of_flags({"--sql.enabled=true", "--sql-addr=127.0.0.1:9090"}),
+             StartsWith("--sql-addr: sql.addr = "));
   CHECK(warnings_of_flags({"--http-addr=127.0.0.1:9000"}).empty());
   CHECK(warnings_of_flags({"--http-addr="}).empty());
   CHECK_THAT(warnings_of_flags({"--http-addr=0.0.0.0:9000"}),

@@ -533,6 +533,7 @@ inline void SnapshotExchange::on_snapshot_built(GroupId group,
       warn_and_retry_transfer_later({group, peer}, snapshot.error().text);
     }
   }
+  remove_snapshot_if_unused(group);
 }
 
 inline void SnapshotExchange::begin_transfer(GroupId group, NodeId peer) {

@@ -137,9 +137,11 @@ class ConfigValidator {
   // Reports an error if the listen address of the setting `path` has the port of an earlier one.
   void claim_port(std::string_view path) {
     const std::optional<HostPort> address = address_of(path);
-    if (const std::string_view other = address ? setting_with_port(*address) : ""; !other.empty())
-      add_error(path, other, "must differ from the port of " + std::string(other));
+    std::string_view other = address ? setting_with_port(*address) : "";
     listen_settings_.push_back(path);
+    if (other.empty()) return;
+    if (!is_given(path) && !other.starts_with("node.")) std::swap(path, other);
+    add_error(path, other, "must differ from the port of " + std::string(other));
   }
   // These report a rule about two settings; see RuleViolation.
   void add_error(std::string_view setting_path, std::string_view related_setting_path,

@@ -132,7 +132,6 @@ class CurrentGenerationView final : public OrderedMap {
     std::shared_ptr<const DataGeneration> generation, EmptiedDatabaseTracker& emptied_databases) {
   // A map that reads a RocksDB snapshot, and the objects that must stay alive for it.
   struct PointInTimeView {
-    std::shared_ptr<const void> kept_databases;
     std::shared_ptr<const DataGeneration> generation;
     std::shared_ptr<const rocksdb::Snapshot> snapshot;
     ColumnFamilyMap map;
@@ -142,9 +141,10 @@ class CurrentGenerationView final : public OrderedMap {
   if (!state) return nullptr;
   auto snapshot = live_map.take_rocksdb_snapshot();
   const auto view = std::make_shared<const PointInTimeView>(
-      PointInTimeView{emptied_databases.keep_databases_of(*state), std::move(generation), snapshot,
-                      live_map.view_at_snapshot(*snapshot)});
-  return {view, &view->map};
+      PointInTimeView{std::move(generation), snapshot, live_map.view_at_snapshot(*snapshot)});
+  std::shared_ptr<const OrderedMap> rows(view, &view->map);
+  emptied_databases.add_view({EmptiedDatabaseTracker::storage_numbers_of(*state), rows});
+  return rows;
 }
 
 namespace store_detail {

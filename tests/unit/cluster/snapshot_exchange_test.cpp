@@ -633,7 +633,7 @@ TEST_CASE("a snapshot that can't be read is given up, and a new one is sent",
 }
 
 // It would be sent in the term of another leader.
-TEST_CASE("a node that loses its leadership while it builds a snapshot does not send it",
+TEST_CASE("a node that loses its leadership while it builds a snapshot drops it",
           "[snapshot][exchange][waits]") {
   MemoryDisk disk;
   Site site(disk, never_by_size());
@@ -642,7 +642,9 @@ TEST_CASE("a node that loses its leadership while it builds a snapshot does not 
   site.exchange().send_snapshot(kData, kFollower);
   SECTION("it lost it") {
     site.lose_leadership();
-    REQUIRE(site.pass_until([&] { return site.kept().has_value(); }));
+    REQUIRE(site.pass_until([&] { return site.store().stats().built_snapshot_count == 1; }));
+    (void)site.snapshot_all_groups();  // its reply comes after that of the build
+    CHECK_FALSE(site.kept());
     CHECK(site.offered.indexes().empty());
   }
   SECTION("it still leads") {

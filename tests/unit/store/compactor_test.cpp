@@ -224,6 +224,10 @@ TEST_CASE("under a view, rows that are newer than the view are freed, and older 
                                  *rows.database.column_families_of(kData).emptied_database_tracker);
   for (int i = 0; i < 2; ++i) rows.write(0, 400, 100'000);
   REQUIRE(settles_below(90 * kMb));  // a compactor that ignores the view never settles
+  const auto newer_view =
+      point_in_time_view(rows.group().applied_data.current_generation(),
+                         *rows.database.column_families_of(kData).emptied_database_tracker);
+  rows.compactor.run_compaction_round();
   view.reset();
   CHECK(settles_below(50 * kMb));
 }

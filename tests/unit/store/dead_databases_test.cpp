@@ -49,9 +49,9 @@ std::string page_row(std::uint32_t number) {
 bool removes(const EmptiedDatabaseTracker& databases, std::string_view row) {
   std::string value;
   std::string skip_until;
-  return store_detail::EmptiedDatabaseFilter(databases.storage_numbers())
-             .FilterV2(0, {row.data(), row.size()}, rocksdb::CompactionFilter::ValueType::kValue,
-                       {}, &value, &skip_until) == rocksdb::CompactionFilter::Decision::kRemove;
+  return store_detail::EmptiedDatabaseFilter(databases).FilterV2(
+             0, {row.data(), row.size()}, rocksdb::CompactionFilter::ValueType::kValue, {}, &value,
+             &skip_until) == rocksdb::CompactionFilter::Decision::kRemove;
 }
 
 }  // namespace
@@ -86,27 +86,23 @@ TEST_CASE("compactions remove the rows of a database that was emptied, and no ot
   CHECK_FALSE(removes(databases, kAppliedStateRowKey));
 }
 
-TEST_CASE("a frozen state keeps the rows of databases that are emptied later", "[store]") {
+TEST_CASE("a view keeps its own rows of a database that is emptied later, and no others",
+          "[store]") {
+  struct OneRow final : OrderedMap {
+    Lookup get(std::string_view key, std::string&) const override {
+      return key == value_row(1) ? Lookup::kFound : Lookup::kAbsent;
+    }
+  };
   EmptiedDatabaseTracker databases;
-  databases.update_from_durable_state(AppliedState{});
-  auto hold = databases.keep_databases_of(AppliedState{});
-  AppliedState state = emptied();
-  state.databases[20].storage_number = state.next_storage_number++;
-  databases.update_from_durable_state(state);
-  const std::uint32_t number = GENERATE(1U, DatabaseStates::initial_storage_number(20));
-  CHECK_FALSE(removes(databases, value_row(number)));
-  hold.reset();
-  CHECK(removes(databases, value_row(number)));
-}
-
-TEST_CASE("a frozen state keeps no rows of a database that was filled after it", "[store]") {
-  EmptiedDatabaseTracker databases;
-  const auto hold = databases.keep_databases_of(AppliedState{});
-  AppliedState state = emptied();
-  state.databases[1].storage_number = state.next_storage_number++;
-  databases.update_from_durable_state(state);
-  CHECK(removes(databases, value_row(kStandardDatabaseCount)));
-  CHECK_FALSE(removes(databases, value_row(kStandardDatabaseCount + 1)));
+  auto older = std::make_shared<OneRow>();
+  const auto newer = std::make_shared<OneRow>();
+  databases.add_view({EmptiedDatabaseTracker::storage_numbers_of(AppliedState{}), older});
+  databases.add_view({EmptiedDatabaseTracker::storage_numbers_of(emptied()), newer});
+  databases.update_from_durable_state(emptied());
+  CHECK_FALSE(removes(databases, value_row(1)));
+  CHECK(removes(databases, index_row(1)));
+  older.reset();
+  CHECK(removes(databases, value_row(1)));
 }
 
 TEST_CASE("dead rows disappear from tables on disk", "[store]") {

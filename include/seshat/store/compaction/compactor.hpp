@@ -114,10 +114,7 @@ class StoreCompactor {
   // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_compaction_round() {
     database_.disk_space().measure_free_space();
-    // A view of any group keeps the old rows of all groups, because they share one RocksDB.
-    had_open_view_ = false;
-    for (const StoreGroup& group : groups_)
-      had_open_view_ = had_open_view_ || !storage_numbers_of(group).of_views.empty();
+    update_open_views();
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
@@ -178,9 +175,8 @@ class StoreCompactor {
   [[nodiscard]] GroupCompactionState& compaction_state_of(const StoreGroup& group) {
     return compaction_state_by_group_[group.id.value];
   }
-  [[nodiscard]] EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers_of(
-      const StoreGroup& group) const {
-    return database_.column_families_of(group.id).emptied_database_tracker->storage_numbers();
+  [[nodiscard]] const EmptiedDatabaseTracker& tracker_of(const StoreGroup& group) const {
+    return *database_.column_families_of(group.id).emptied_database_tracker;
   }
   // Estimates one shard's share of a RocksDB counter. RocksDB keeps only a total for all shards.
   [[nodiscard]] std::uint64_t rocksdb_counter_per_shard(rocksdb::Tickers counter) const {
@@ -248,7 +244,8 @@ class StoreCompactor {
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
     group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
-    group_state.pinned_dead_bytes = had_open_view_ ? group_state.dead_bytes_estimate.dead_bytes : 0;
+    group_state.pinned_dead_bytes =
+        open_view_count_ != 0 ? group_state.dead_bytes_estimate.dead_bytes : 0;
     return false;
   }
 
@@ -290,12 +287,20 @@ class StoreCompactor {
 
   // ---- Dead bytes
 
+  // A view of any group keeps old rows of all groups, because they share one RocksDB. So when a
+  // view ends, all groups may have something to free.
+  void update_open_views() {
+    std::size_t count = 0;
+    for (const StoreGroup& group : groups_) count += tracker_of(group).open_views().size();
+    if (std::exchange(open_view_count_, count) <= count) return;
+    for (GroupCompactionState& state : compaction_state_by_group_) state.pinned_dead_bytes = 0;
+  }
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
     const std::shared_ptr<const DataGeneration> generation =
         group.applied_data.current_generation();
     const DeadBytesEstimate estimate =
-        estimate_dead_bytes(db(), generation->column_family(), storage_numbers_of(group));
+        estimate_dead_bytes(db(), generation->column_family(), tracker_of(group).storage_numbers());
     compaction_state_of(group).dead_bytes_estimate = estimate;
     group.dead_bytes = estimate.dead_bytes;
   }
@@ -309,7 +314,7 @@ class StoreCompactor {
     const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_rocksdb_sequence_, latest_sequence) != latest_sequence)
       last_data_change_at_ = started_at;
-    if (had_open_view_) last_data_change_at_ = started_at;
+    if (open_view_count_ != 0) last_data_change_at_ = started_at;
     if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
       last_dead_bytes_estimate_at_ = started_at;
       for (StoreGroup& group : groups_) {
@@ -354,11 +359,11 @@ class StoreCompactor {
     if (group_state.full_compaction_plan) return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
     if (estimate.dead_bytes + estimate.unsampled_table_bytes >
-        max_dead_bytes(group, is_idle) + (had_open_view_ ? group_state.pinned_dead_bytes : 0))
+        max_dead_bytes(group, is_idle) + group_state.pinned_dead_bytes)
       return group_state.has_flushed_before_compaction ||
              Clock::now() >= group_state.cooldown_ends_at;
-    if (had_open_view_ || Clock::now() < group_state.cooldown_ends_at) return false;
-    if (database_.disk_space().is_below_reserve())
+    if (Clock::now() < group_state.cooldown_ends_at) return false;
+    if (database_.disk_space().is_below_reserve() && open_view_count_ == 0)
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
     if (estimate.blob_bytes != 0 &&
         make_compaction_picker(*group.applied_data.current_generation()).has_too_many_blob_files())
@@ -405,7 +410,7 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_step_error_;
-  bool had_open_view_ = false;  // at the start of this round; see point_in_time_view()
+  std::size_t open_view_count_ = 0;  // at the start of this round; see point_in_time_view()
   // How many compact_all() requests are being served.
   // These requests are at the front of `compact_all_callbacks_`.
   std::size_t running_compact_all_count_ = 0;

@@ -23,7 +23,7 @@
 //
 // Guarantees: A row is removed only after the effect of the FLUSHDB or FLUSHALL is durable.
 //             Otherwise a crash could bring back an older state that needs the row. A reader of
-//             a RocksDB snapshot must call keep_databases_of(), because compaction filters drop
+//             a RocksDB snapshot must call add_view(), because compaction filters drop
 //             even the rows that a snapshot needs.
 // Threads:    any. RocksDB calls the filters on its own threads. reclaim_log_space() blocks.
 // Limits:     Some deleted log entries may remain on disk: up to a quarter of the memtable size,
@@ -50,6 +50,7 @@
 #include <vector>
 
 #include "seshat/base/bytes.hpp"
+#include "seshat/base/ordered_map.hpp"
 #include "seshat/collections/page_rows.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
@@ -197,14 +198,8 @@ class EmptiedDatabaseTracker {
     // The dead numbers that are not below `next_number`. Redis databases 16 and up start with such
     // a high number. When one of them is first emptied, its initial number is added to this list.
     std::vector<std::uint32_t> dead_initial_numbers = {};
-    // The numbers of the older states that views still read.
-    std::vector<DatabaseStorageNumbers> of_views = {};
 
     [[nodiscard]] bool is_dead(std::uint32_t number) const {
-      for (const DatabaseStorageNumbers& view : of_views) {
-        const bool is_newer_than_view = number >= view.next_number && number < next_number;
-        if (!is_newer_than_view && !view.is_dead(number)) return false;
-      }
       if (number >= next_number)
         return std::ranges::find(dead_initial_numbers, number) != dead_initial_numbers.end();
       return std::ranges::find(live_numbers, number) == live_numbers.end();
@@ -216,6 +211,12 @@ class EmptiedDatabaseTracker {
       return std::ranges::count_if(live_numbers, is_below_next_number) != next_number ||
              !dead_initial_numbers.empty();
     }
+  };
+
+  // An older state that somebody still reads.
+  struct View {
+    DatabaseStorageNumbers numbers;
+    std::weak_ptr<const OrderedMap> rows;
   };
 
   [[nodiscard]] static DatabaseStorageNumbers storage_numbers_of(const AppliedState& state) {
@@ -235,28 +236,25 @@ class EmptiedDatabaseTracker {
     const std::lock_guard lock(mutex_);
     storage_numbers_ = storage_numbers_of(state);
   }
-  // Makes compactions keep the rows of the databases in `state`, even if they are emptied later.
-  // That lasts as long as the caller keeps the returned token.
-  [[nodiscard]] std::shared_ptr<const void> keep_databases_of(const AppliedState& state) {
-    const auto token = std::make_shared<const DatabaseStorageNumbers>(storage_numbers_of(state));
-    const std::lock_guard lock(mutex_);
-    std::erase_if(views_, [](const auto& view) { return view.expired(); });
-    views_.push_back(token);
-    return token;
-  }
-  // Returns the numbers that update_from_durable_state() last recorded, and those of the views.
+  // Returns the internal database numbers that update_from_durable_state() last recorded.
   [[nodiscard]] DatabaseStorageNumbers storage_numbers() const {
     const std::lock_guard lock(mutex_);
-    DatabaseStorageNumbers numbers = storage_numbers_;
-    for (const auto& view : views_) {
-      if (const auto kept = view.lock()) numbers.of_views.push_back(*kept);
-    }
-    return numbers;
+    return storage_numbers_;
+  }
+  // Makes compactions keep the rows of `view` while it exists, even if their database is emptied later.
+  void add_view(View view) {
+    const std::lock_guard lock(mutex_);
+    views_.push_back(std::move(view));
+  }
+  [[nodiscard]] std::vector<View> open_views() const {
+    const std::lock_guard lock(mutex_);
+    std::erase_if(views_, [](const View& view) { return view.rows.expired(); });
+    return views_;
   }
 
  private:
   mutable std::mutex mutex_;
-  std::vector<std::weak_ptr<const DatabaseStorageNumbers>> views_;
+  mutable std::vector<View> views_;
   DatabaseStorageNumbers storage_numbers_;
 };
 
@@ -292,8 +290,8 @@ namespace store_detail {
 // A compaction filter that drops the rows of databases that FLUSHDB or FLUSHALL has emptied.
 class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
  public:
-  explicit EmptiedDatabaseFilter(EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers)
-      : storage_numbers_(std::move(storage_numbers)) {}
+  explicit EmptiedDatabaseFilter(const EmptiedDatabaseTracker& tracker)
+      : storage_numbers_(tracker.storage_numbers()), views_(tracker.open_views()) {}
   const char* Name() const override { return "seshat.DeadRows"; }
   Decision FilterV2(int, const rocksdb::Slice& key, ValueType, const rocksdb::Slice&, std::string*,
                     std::string*) const override {
@@ -303,12 +301,19 @@ class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
   Decision FilterBlobByKey(int, const rocksdb::Slice& key, std::string*,
                            std::string*) const override {
     const std::optional<std::uint32_t> storage_number = storage_number_of_row(key.ToStringView());
-    return storage_number && storage_numbers_.is_dead(*storage_number) ? Decision::kRemove
-                                                                       : Decision::kKeep;
+    if (!storage_number || !storage_numbers_.is_dead(*storage_number)) return Decision::kKeep;
+    std::string value;
+    for (const EmptiedDatabaseTracker::View& view : views_) {
+      const auto rows = view.numbers.is_dead(*storage_number) ? nullptr : view.rows.lock();
+      if (rows && rows->get(key.ToStringView(), value) != Lookup::kAbsent) return Decision::kKeep;
+    }
+    return Decision::kRemove;
   }
 
  private:
+  // The numbers are read first. A view that opens after that needs none of the dead ones.
   EmptiedDatabaseTracker::DatabaseStorageNumbers storage_numbers_;
+  std::vector<EmptiedDatabaseTracker::View> views_;
 };
 
 // Returns a factory of compaction filters that drop the rows of emptied databases. The factory
@@ -317,9 +322,8 @@ class EmptiedDatabaseFilter final : public rocksdb::CompactionFilter {
 emptied_database_filter_factory(std::shared_ptr<const EmptiedDatabaseTracker> tracker) {
   return std::make_shared<CallbackFilterFactory>(
       "seshat.DeadRowsFactory", false, [tracker = std::move(tracker)] {
-        EmptiedDatabaseTracker::DatabaseStorageNumbers current_numbers = tracker->storage_numbers();
-        return current_numbers.has_dead_numbers()
-                   ? std::make_unique<EmptiedDatabaseFilter>(std::move(current_numbers))
+        return tracker->storage_numbers().has_dead_numbers()
+                   ? std::make_unique<EmptiedDatabaseFilter>(*tracker)
                    : nullptr;
       });
 }
