@@ -6,6 +6,7 @@ import os
 import random
 import signal
 import threading
+import time
 
 import psycopg2
 import pytest
@@ -164,7 +165,7 @@ def test_the_upgrade_accepts_a_plain_check_and_enables_no_planted_trigger(start_
     cluster = start_cluster(1, WITH_ADMIN)
     node, outbox = cluster.primary(), "information_schema.seshat_outbox"
     shop = node.add_user("shop", "seshat_keys")
-    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (size < 100000)", f"DROP TRIGGER take_turn ON {outbox}",
+    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (cardinality(command) < 1000)", f"DROP TRIGGER take_turn ON {outbox}",
              "CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ALTER ROLE shop SUPERUSER; RETURN NULL; END $$",
              f"CREATE TRIGGER take_turn AFTER UPDATE ON {outbox} FOR EACH ROW EXECUTE FUNCTION trap()", **{**ADMIN, "dbname": "shop"})  # fmt: skip
     node.stop(signal.SIGTERM)
@@ -241,7 +242,13 @@ def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster, tmp_path):
         require(lambda refusals=refusals: node.count("a user has had them") > refusals, f"the node refuses the {name}", 30)
         contains(node.page("/metrics"), "\nseshat_sql_outbox_fails 1")
         if name == "trigger":  # the node can't know which commands have run, so a restore could run them again
-            contains(node.seshat("backup", tmp_path / "backup").stderr, "a user has had them")
+            contains(node.seshat("backup", tmp_path / "backup").stderr, "in the database shop")
+            with contextlib.closing(node.connect(**shop)) as session:  # the node has failed for seconds now
+                for statement in "SELECT seshat.at_commit('SET', 'k', 'late')", "SELECT 1":
+                    session.notices.clear()
+                    started = time.monotonic()
+                    session.cursor().execute(statement)
+                    assert time.monotonic() - started < 4 and "have not run yet" in session.notices[0]
         mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", "DROP INDEX IF EXISTS information_schema.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
         require(lambda mend=mend: node.try_sql(*mend, "SELECT 1", **admin), "the administrator takes the tables")
         require(lambda name=name: node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{name}')", **shop), "at_commit works again", 30)
@@ -277,6 +284,12 @@ def test_a_dump_restores_however_it_refers_to_the_schema(start_cluster, tmp_path
         done(node.run_tool("pg_dump", *flags, "-Fc", "-f", tmp_path / "dump", f"old{number}"))
         done(node.run_tool("pg_restore", "-d", f"new{number}", tmp_path / "dump"))
     same(node.sql("SELECT has_schema_privilege('seshat_keys', 'seshat', 'USAGE')", **{**ADMIN, "dbname": "new0"}), [(False,)])
+
+
+@pytest.mark.waits
+def test_a_user_can_have_its_own_schema_named_seshat(start_cluster):
+    node = start_cluster(1, WITH_ADMIN).primary()
+    node.sql("CREATE SCHEMA seshat; CREATE TABLE seshat.t(id int); INSERT INTO seshat.t(id) VALUES (1)", **node.add_user("shop", "seshat_keys"))
 
 
 @pytest.mark.waits

@@ -9,6 +9,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/base/histogram.hpp"
 #include "seshat/kv/commands/scan.hpp"
 #include "seshat/kv/expiry.hpp"
 #include "support/catch.hpp"
@@ -230,6 +231,27 @@ TEST_CASE("under a view, rows that are newer than the view are freed, and older 
   rows.compactor.run_compaction_round();
   view.reset();
   CHECK(settles_below(50 * kMb));
+}
+
+TEST_CASE("neither scans nor a newer view repeat a compaction that a view has made useless",
+          "[store]") {
+  Rows rows;
+  const auto open_view = [&] {
+    return point_in_time_view(rows.group().applied_data.current_generation(),
+                              *rows.database.column_families_of(kData).emptied_database_tracker);
+  };
+  rows.write(0, 20'000, 1500);
+  const auto view = open_view();
+  rows.write(0, 20'000, 0);
+  REQUIRE(rows.compact_all());
+  const std::uint64_t written_bytes = rows.database.rocksdb_counter(rocksdb::COMPACT_WRITE_BYTES);
+  // The compactor's pauses end within this time.
+  for (const Stopwatch stopwatch; stopwatch.elapsed_us() < 2'000'000;) {
+    (void)rows.map().scan("", "\xff", [](auto, auto) { return true; });
+    const auto newer_view = stopwatch.elapsed_us() % 2 == 0 ? open_view() : nullptr;
+    rows.compactor.run_compaction_round();
+  }
+  CHECK(rows.database.rocksdb_counter(rocksdb::COMPACT_WRITE_BYTES) == written_bytes);
 }
 
 TEST_CASE("a compaction that could fill the disk does not begin, and says why", "[store]") {

@@ -156,8 +156,8 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
-    // The dead bytes that the last full compaction could not free, because a view was open.
-    std::uint64_t pinned_dead_bytes = 0;
+    // What the last full compaction could not free, because a view was open.
+    DeadBytesEstimate pinned;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool has_flushed_before_compaction = true;
@@ -244,8 +244,7 @@ class StoreCompactor {
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
     group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
-    group_state.pinned_dead_bytes =
-        open_view_count_ != 0 ? group_state.dead_bytes_estimate.dead_bytes : 0;
+    if (oldest_view_sequence_) group_state.pinned = group_state.dead_bytes_estimate;
     return false;
   }
 
@@ -287,13 +286,16 @@ class StoreCompactor {
 
   // ---- Dead bytes
 
-  // A view of any group keeps old rows of all groups, because they share one RocksDB. So when a
-  // view ends, all groups may have something to free.
+  // A view of any group keeps old rows of all groups, because they share one RocksDB. So when the
+  // oldest view ends, all groups may have something to free.
   void update_open_views() {
-    std::size_t count = 0;
-    for (const StoreGroup& group : groups_) count += tracker_of(group).open_views().size();
-    if (std::exchange(open_view_count_, count) <= count) return;
-    for (GroupCompactionState& state : compaction_state_by_group_) state.pinned_dead_bytes = 0;
+    std::optional<std::uint64_t> sequence;
+    for (const StoreGroup& group : groups_) {
+      if (sequence || tracker_of(group).open_views().empty()) continue;
+      db().GetIntProperty(rocksdb::DB::Properties::kOldestSnapshotSequence, &sequence.emplace());
+    }
+    if (std::exchange(oldest_view_sequence_, sequence) == sequence) return;
+    for (GroupCompactionState& state : compaction_state_by_group_) state.pinned = {};
   }
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
@@ -314,7 +316,7 @@ class StoreCompactor {
     const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_rocksdb_sequence_, latest_sequence) != latest_sequence)
       last_data_change_at_ = started_at;
-    if (open_view_count_ != 0) last_data_change_at_ = started_at;
+    if (oldest_view_sequence_) last_data_change_at_ = started_at;
     if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
       last_dead_bytes_estimate_at_ = started_at;
       for (StoreGroup& group : groups_) {
@@ -359,18 +361,19 @@ class StoreCompactor {
     if (group_state.full_compaction_plan) return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
     if (estimate.dead_bytes + estimate.unsampled_table_bytes >
-        max_dead_bytes(group, is_idle) + group_state.pinned_dead_bytes)
+        max_dead_bytes(group, is_idle) + group_state.pinned.dead_bytes)
       return group_state.has_flushed_before_compaction ||
              Clock::now() >= group_state.cooldown_ends_at;
     if (Clock::now() < group_state.cooldown_ends_at) return false;
-    if (database_.disk_space().is_below_reserve() && open_view_count_ == 0)
+    if (database_.disk_space().is_below_reserve() && !oldest_view_sequence_)
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
     if (estimate.blob_bytes != 0 &&
         make_compaction_picker(*group.applied_data.current_generation()).has_too_many_blob_files())
       return true;
     const std::uint64_t skipped_rows_worth_compacting =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
-    return estimate.tombstone_count >= kMinTombstonesToCompact &&
+    return estimate.tombstone_count >=
+               kMinTombstonesToCompact + 2 * group_state.pinned.tombstone_count &&
            rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP) >
                group_state.baseline_skipped_row_count + skipped_rows_worth_compacting;
   }
@@ -410,7 +413,7 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_step_error_;
-  std::size_t open_view_count_ = 0;  // at the start of this round; see point_in_time_view()
+  std::optional<std::uint64_t> oldest_view_sequence_;  // nullopt: no point_in_time_view() is open
   // How many compact_all() requests are being served.
   // These requests are at the front of `compact_all_callbacks_`.
   std::size_t running_compact_all_count_ = 0;

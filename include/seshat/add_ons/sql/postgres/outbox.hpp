@@ -197,6 +197,7 @@ class Outbox {
     std::uint64_t requested_snapshot_count = 0;
     std::uint64_t processed_snapshot_count = 0;
     std::uint64_t failure_count = 0;
+    std::optional<std::uint64_t> failing_since_ms;
     bool is_connected = false;
     bool may_have_batch_in_flight = false;  // a batch of commands may be in flight to a shard
     bool has_ended = false;
@@ -355,7 +356,8 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
                              worker->open_xids.contains(entry.first)));
   };
   std::string warning;
-  for (std::uint64_t latest_progress_at_ms = clock_.now_ms();
+  // A failing worker sees no transaction end, so each statement comes here. Only the first waits long.
+  for (std::uint64_t latest_progress_at_ms = worker->failing_since_ms.value_or(clock_.now_ms());
        warning.empty() && std::ranges::any_of(awaited_session.should_wait_by_xid, must_wait_for);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
@@ -368,11 +370,8 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
   }
   SessionState& session_state = worker->sessions[pid];
   if (warning.empty()) warning = std::exchange(session_state.error, {});
-  // A failing worker sees no transaction end, so each later statement would wait again.
-  std::erase_if(session_state.should_wait_by_xid, [&](const auto& entry) {
-    return !worker->open_xids.contains(entry.first) ||
-           (!warning.empty() && errors_by_database_.contains(database_oid));
-  });
+  std::erase_if(session_state.should_wait_by_xid,
+                [&](const auto& entry) { return !worker->open_xids.contains(entry.first); });
   if (session_state.should_wait_by_xid.empty()) worker->sessions.erase(pid);
   return warning;
 }
@@ -421,6 +420,7 @@ inline void Outbox::run_worker(Oid database_oid, Worker& worker) {
     errors_by_database_[database_oid] = result.error().text;
     worker.is_connected = false;
     ++worker.failure_count;
+    if (!worker.failing_since_ms) worker.failing_since_ms = clock_.now_ms();
     state_changed_.notify_all();
     if (!connection && worker.open_xids.empty()) break;
     lock.unlock();
@@ -449,6 +449,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
       run_unlocked(lock, [&] { return delivery.load_pending_xids(); });
   if (!pending_xids) return pending_xids.error();
   errors_by_database_.erase(database_oid);
+  worker.failing_since_ms.reset();
   worker.open_xids.merge(*pending_xids);
   worker.open_xids.insert(worker.undelivered_xids.begin(), worker.undelivered_xids.end());
   while (!is_stopping_) {

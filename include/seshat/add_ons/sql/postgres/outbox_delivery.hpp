@@ -184,7 +184,7 @@ class OutboxDelivery {
   static constexpr const char* kCheckTablesSql =
       R"sql(DO $$ BEGIN IF (SELECT count(*) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
       WHERE nspname = 'information_schema' AND relname IN ('seshat_outbox', 'seshat_commits') AND relowner = 10 AND nspowner = 10) <> 2
-    THEN RAISE 'the outbox''s tables are missing, or a user has had them. If it has attached no code, give them to seshat_admin'; END IF; END $$; )sql";
+    THEN RAISE 'in the database %, the outbox''s tables are missing, or a user has had them. End prepared transactions that lock them. If they have no user''s code, give them to seshat_admin', current_database(); END IF; END $$; )sql";
   [[nodiscard]] Result<Connection::Rows> query(const std::string& statements) {
     return connection_.query(kCheckTablesSql + statements);
   }

@@ -262,10 +262,11 @@ inline constexpr std::string_view kDescribeSchemaQuery =
   for (std::size_t dot = text.find('.', 6); dot != text.npos; dot = text.find('.', dot + 1)) {
     const std::size_t end = dot > 6 && text[dot - 1] == '"' ? dot - 1 : dot;
     if (!equals_ignoring_case(text.substr(end - 6, 6), "seshat")) continue;
-    std::string rest = to_lower(text.substr(dot + 1, 66));
+    std::string rest = to_lower(text.substr(dot + 1, 16));
     std::erase(rest, '"');
     const std::size_t size = rest.find_first_not_of("abcdefghijklmnopqrstuvwxyz_0123456789");
-    if (size != rest.npos && rest[size] == '(') return true;
+    // A dump can name these helpers before any other function.
+    if (rest.starts_with("ask(") || rest.starts_with("database(")) return true;
     for (const char* name : {"at_commit", "call", "commits", "forget_errors", "get", "hash", "list",
                              "outbox", "outbox_ids", "set", "sorted_set"})
       if (rest.substr(0, size) == name) return true;
@@ -279,17 +280,18 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 // - Release 1.1 let the database's owner drop extensions that it could not create again.
 // - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
 //   ALTER TABLE would wait for a user's locks, so this changes the catalog. It skips a table to which
-//   somebody has attached code, or still may, because that code would run as the new owner. Any call of
-//   a function counts, since some of PostgreSQL's own can run a user's.
+//   somebody has attached code, or still may, because that code would run as the new owner. PostgreSQL's own
+//   functions can run a user's code, too, unless they are immutable and take no oid.
 inline constexpr std::string_view kAdjustPrivilegesSql =
     R"sql(DO $$ DECLARE id regprocedure; t regclass; BEGIN
   FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
     CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = t AND tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT FROM pg_rewrite WHERE ev_class = t
       UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
       UNION ALL SELECT FROM (SELECT indexrelid, concat(indexprs, indpred) FROM pg_index WHERE indrelid = t UNION ALL SELECT oid, conbin::text FROM pg_constraint WHERE conrelid = t AND contype = 'c') AS x(object, tree)
-        WHERE tree ~ 'FUNCEXPR' OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
+        WHERE EXISTS (SELECT FROM regexp_matches(tree, ':funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes))
+          OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
       UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
-      UNION ALL SELECT FROM pg_locks WHERE relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
+      UNION ALL SELECT FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
     UPDATE pg_class SET relowner = 10 WHERE relowner = 'seshat_owner'::regrole AND relkind IN ('i', 't');
