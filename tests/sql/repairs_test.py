@@ -219,6 +219,7 @@ TRAPS = {
     "rule": ["CREATE RULE t AS ON DELETE TO {commits} DO ALSO SELECT public.bait()", "ALTER TABLE {commits} ENABLE ALWAYS RULE t"],
     "check": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (public.bait()) NOT VALID"],
     "index": ["CREATE INDEX t ON {commits} (satisfies_hash_partition(turn::oid, 2, 0, turn)) WHERE false"],  # it can run a partition key
+    "operator": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (seshat_outbox || ''::text <> '') NOT VALID"],  # it can run a cast
     "statistics": ["CREATE STATISTICS public.t ON (public.bait() OR xid > 0) FROM {commits}"],
     "child": ["CREATE TABLE public.t (CHECK (public.bait())) INHERITS ({outbox})"],
 }
@@ -249,9 +250,11 @@ def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster, tmp_path):
                     started = time.monotonic()
                     session.cursor().execute(statement)
                     assert time.monotonic() - started < 4 and "have not run yet" in session.notices[0]
-        mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", "DROP INDEX IF EXISTS information_schema.t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]
+        mend = ["DROP FUNCTION IF EXISTS public.trap, public.bait CASCADE", "DROP TABLE IF EXISTS public.t", "DROP INDEX IF EXISTS information_schema.t",
+                f"ALTER TABLE {tables['outbox']} DROP CONSTRAINT IF EXISTS t", *(f"ALTER TABLE {table} OWNER TO seshat_admin" for table in tables.values())]  # fmt: skip
         require(lambda mend=mend: node.try_sql(*mend, "SELECT 1", **admin), "the administrator takes the tables")
         require(lambda name=name: node.try_sql(f"SELECT seshat.at_commit('SET', 'k', '{name}')", **shop), "at_commit works again", 30)
+        same(node.sql("SELECT seshat.get('k')", **shop), [(name,)])
         require(lambda: "\nseshat_sql_outbox_fails 0" in node.page("/metrics"), "the metric shows that")
         same(node.sql("SHOW is_superuser", **shop), [("off",)])
 

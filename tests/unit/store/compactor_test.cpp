@@ -233,6 +233,22 @@ TEST_CASE("under a view, rows that are newer than the view are freed, and older 
   CHECK(settles_below(50 * kMb));
 }
 
+TEST_CASE("what only a newer view has kept is freed while an older one stays", "[store]") {
+  Rows rows;
+  rows.disk.set_free_space(1000 * kMb);
+  EmptiedDatabaseTracker& tracker =
+      *rows.database.column_families_of(kData).emptied_database_tracker;
+  const auto older = point_in_time_view(rows.group().applied_data.current_generation(), tracker);
+  rows.write(0, 400, 100'000);
+  auto newer = point_in_time_view(rows.group().applied_data.current_generation(), tracker);
+  rows.write(0, 400, 0);
+  REQUIRE(rows.compact_all());
+  newer.reset();
+  CHECK(eventually([&] {
+    return !rows.compactor.run_compaction_round() && rows.estimate().file_bytes() < kMb;
+  }));
+}
+
 TEST_CASE("neither scans nor a newer view repeat a compaction that a view has made useless",
           "[store]") {
   Rows rows;

@@ -31,6 +31,7 @@
 #include <chrono>
 #include <cstdint>
 #include <functional>
+#include <iterator>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -114,7 +115,6 @@ class StoreCompactor {
   // Runs the next compaction steps of each group. Returns false if no step was run.
   bool run_compaction_round() {
     database_.disk_space().measure_free_space();
-    update_open_views();
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
     bool has_run_step = false;
@@ -156,7 +156,8 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
-    // What the last full compaction could not free, because a view was open.
+    // The views that were open when the last full compaction began, and what it could not free.
+    std::vector<EmptiedDatabaseTracker::View> pinning_views;
     DeadBytesEstimate pinned;
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
@@ -228,6 +229,7 @@ class StoreCompactor {
     compaction_state_of(group).full_compaction_plan->tolerated_blob_garbage_bytes =
         tolerated_blob_garbage_bytes;
     compaction_state_of(group).full_compaction_started_at = Clock::now();
+    compaction_state_of(group).pinning_views = open_views();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
@@ -244,7 +246,7 @@ class StoreCompactor {
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
     group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
-    if (oldest_view_sequence_) group_state.pinned = group_state.dead_bytes_estimate;
+    group_state.pinned = group_state.dead_bytes_estimate;
     return false;
   }
 
@@ -286,16 +288,12 @@ class StoreCompactor {
 
   // ---- Dead bytes
 
-  // A view of any group keeps old rows of all groups, because they share one RocksDB. So when the
-  // oldest view ends, all groups may have something to free.
-  void update_open_views() {
-    std::optional<std::uint64_t> sequence;
-    for (const StoreGroup& group : groups_) {
-      if (sequence || tracker_of(group).open_views().empty()) continue;
-      db().GetIntProperty(rocksdb::DB::Properties::kOldestSnapshotSequence, &sequence.emplace());
-    }
-    if (std::exchange(oldest_view_sequence_, sequence) == sequence) return;
-    for (GroupCompactionState& state : compaction_state_by_group_) state.pinned = {};
+  // A view of any group keeps old rows of all groups, because they share one RocksDB.
+  [[nodiscard]] std::vector<EmptiedDatabaseTracker::View> open_views() const {
+    std::vector<EmptiedDatabaseTracker::View> views;
+    for (const StoreGroup& group : groups_)
+      std::ranges::copy(tracker_of(group).open_views(), std::back_inserter(views));
+    return views;
   }
   // Updates the estimate of the group's dead (deleted or overwritten) bytes.
   void update_dead_bytes_estimate(StoreGroup& group) {
@@ -316,7 +314,8 @@ class StoreCompactor {
     const std::uint64_t latest_sequence = db().GetLatestSequenceNumber();
     if (std::exchange(last_seen_rocksdb_sequence_, latest_sequence) != latest_sequence)
       last_data_change_at_ = started_at;
-    if (oldest_view_sequence_) last_data_change_at_ = started_at;
+    const bool has_open_view = !open_views().empty();
+    if (has_open_view) last_data_change_at_ = started_at;
     if (last_dead_bytes_estimate_at_ < last_data_change_at_ + 2 * kIdleThreshold) {
       last_dead_bytes_estimate_at_ = started_at;
       for (StoreGroup& group : groups_) {
@@ -329,7 +328,8 @@ class StoreCompactor {
                                                  kMaxEstimateInterval);
     for (StoreGroup& group : groups_) {
       const bool is_idle = started_at >= last_data_change_at_ + kIdleThreshold;
-      if (group.id == kSystemGroup || !needs_full_compaction(group, is_idle)) continue;
+      if (group.id == kSystemGroup || !needs_full_compaction(group, is_idle, has_open_view))
+        continue;
       // The newest blob files usually have the least garbage, so they are left alone if there is
       // room.
       begin_full_compaction(group, database_.disk_space().is_below_reserve()
@@ -355,25 +355,30 @@ class StoreCompactor {
                     std::min(unclamped_max_dead_bytes, free_bytes_per_shard / 2));
   }
 
-  [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle) {
+  [[nodiscard]] bool needs_full_compaction(const StoreGroup& group, bool is_idle,
+                                           bool has_open_view) {
     constexpr std::uint64_t kMinTombstonesToCompact = 10'000;
     const GroupCompactionState& group_state = compaction_state_of(group);
     if (group_state.full_compaction_plan) return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
+    const bool is_pinned = !group_state.pinning_views.empty() &&
+                           std::ranges::none_of(group_state.pinning_views, [](const auto& view) {
+                             return view.rows.expired();
+                           });
+    const DeadBytesEstimate pinned = is_pinned ? group_state.pinned : DeadBytesEstimate{};
     if (estimate.dead_bytes + estimate.unsampled_table_bytes >
-        max_dead_bytes(group, is_idle) + group_state.pinned.dead_bytes)
+        max_dead_bytes(group, is_idle) + pinned.dead_bytes)
       return group_state.has_flushed_before_compaction ||
              Clock::now() >= group_state.cooldown_ends_at;
     if (Clock::now() < group_state.cooldown_ends_at) return false;
-    if (database_.disk_space().is_below_reserve() && !oldest_view_sequence_)
+    if (database_.disk_space().is_below_reserve() && !has_open_view)
       return estimate.tombstone_count != 0 || estimate.dead_bytes != 0;
     if (estimate.blob_bytes != 0 &&
         make_compaction_picker(*group.applied_data.current_generation()).has_too_many_blob_files())
       return true;
     const std::uint64_t skipped_rows_worth_compacting =
         4 * estimate.tombstone_count + estimate.table_bytes / kTombstoneSkipCostBytes;
-    return estimate.tombstone_count >=
-               kMinTombstonesToCompact + 2 * group_state.pinned.tombstone_count &&
+    return estimate.tombstone_count >= kMinTombstonesToCompact + 2 * pinned.tombstone_count &&
            rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP) >
                group_state.baseline_skipped_row_count + skipped_rows_worth_compacting;
   }
@@ -413,7 +418,6 @@ class StoreCompactor {
   // Only the compaction thread uses these members.
   std::array<GroupCompactionState, kMaxGroups> compaction_state_by_group_;
   std::string last_step_error_;
-  std::optional<std::uint64_t> oldest_view_sequence_;  // nullopt: no point_in_time_view() is open
   // How many compact_all() requests are being served.
   // These requests are at the front of `compact_all_callbacks_`.
   std::size_t running_compact_all_count_ = 0;

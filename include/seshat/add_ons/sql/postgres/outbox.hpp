@@ -356,14 +356,17 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
                              worker->open_xids.contains(entry.first)));
   };
   std::string warning;
-  // A failing worker sees no transaction end, so each statement comes here. Only the first waits long.
-  for (std::uint64_t latest_progress_at_ms = worker->failing_since_ms.value_or(clock_.now_ms());
+  for (std::uint64_t latest_progress_at_ms = clock_.now_ms();
        warning.empty() && std::ranges::any_of(awaited_session.should_wait_by_xid, must_wait_for);) {
     if (is_stopping_) return std::nullopt;
     state_changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, should_wait] : awaited_session.should_wait_by_xid)
       latest_progress_at_ms = std::max(latest_progress_at_ms, worker->last_progress_at_ms(xid));
-    if (clock_.now_ms() < latest_progress_at_ms + kShardProgressTimeoutMs) continue;
+    // A failing worker sees no transaction end, so each statement comes here. Only the first waits long.
+    const auto failing_since_ms = worker->is_connected ? std::nullopt : worker->failing_since_ms;
+    if (clock_.now_ms() <
+        failing_since_ms.value_or(latest_progress_at_ms) + kShardProgressTimeoutMs)
+      continue;
     warning =
         "the transaction has ended, but commands of at_commit have not run yet, because their "
         "shard takes no writes or a backup begins; they will run later";

@@ -265,11 +265,11 @@ inline constexpr std::string_view kDescribeSchemaQuery =
     std::string rest = to_lower(text.substr(dot + 1, 16));
     std::erase(rest, '"');
     const std::size_t size = rest.find_first_not_of("abcdefghijklmnopqrstuvwxyz_0123456789");
-    // A dump can name these helpers before any other function.
-    if (rest.starts_with("ask(") || rest.starts_with("database(")) return true;
-    for (const char* name : {"at_commit", "call", "commits", "forget_errors", "get", "hash", "list",
-                             "outbox", "outbox_ids", "set", "sorted_set"})
-      if (rest.substr(0, size) == name) return true;
+    for (const std::string_view name : split(
+             "at_commit call commits forget_errors get hash list outbox outbox_ids set sorted_set "
+             "ask( connect( database( encoded( link( links( origin( send( setting( take_turn(",
+             " "))
+      if (rest.substr(0, size) == name || rest.substr(0, size + 1) == name) return true;
   }
   return false;
 }
@@ -281,14 +281,14 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 // - Release 1.2 gave the tables to seshat_owner, which could plant a trigger for the node to run.
 //   ALTER TABLE would wait for a user's locks, so this changes the catalog. It skips a table to which
 //   somebody has attached code, or still may, because that code would run as the new owner. PostgreSQL's own
-//   functions can run a user's code, too, unless they are immutable and take no oid.
+//   functions and operators count as code, too, unless they are immutable, written in C, and get neither an oid nor a whole row.
 inline constexpr std::string_view kAdjustPrivilegesSql =
     R"sql(DO $$ DECLARE id regprocedure; t regclass; BEGIN
   FOR t IN SELECT oid FROM pg_class WHERE oid = ANY (current_setting('seshat.objects')::oid[]) AND relkind = 'r' AND relowner = to_regrole('seshat_owner') LOOP
     CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = t AND tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT FROM pg_rewrite WHERE ev_class = t
       UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
       UNION ALL SELECT FROM (SELECT indexrelid, concat(indexprs, indpred) FROM pg_index WHERE indrelid = t UNION ALL SELECT oid, conbin::text FROM pg_constraint WHERE conrelid = t AND contype = 'c') AS x(object, tree)
-        WHERE EXISTS (SELECT FROM regexp_matches(tree, ':funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes))
+        WHERE tree ~ ':varattno 0 ' OR EXISTS (SELECT FROM regexp_matches(tree, 'funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE prolang <> 12 OR provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes))
           OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
       UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
       UNION ALL SELECT FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
