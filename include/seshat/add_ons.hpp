@@ -23,12 +23,14 @@
 
 namespace seshat::add_ons {
 
+#ifdef SESHAT_SEPARATE_UNITS
 AddOn types();
 AddOn script();
 AddOn import();
 AddOn backup();
 AddOn sql();
 AddOn http();
+#endif
 
 [[nodiscard]] inline std::vector<AddOn> all() {
   return {types(), script(), import(), backup(), sql(), http()};

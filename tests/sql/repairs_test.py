@@ -165,7 +165,7 @@ def test_the_upgrade_accepts_a_plain_check_and_enables_no_planted_trigger(start_
     cluster = start_cluster(1, WITH_ADMIN)
     node, outbox = cluster.primary(), "information_schema.seshat_outbox"
     shop = node.add_user("shop", "seshat_keys")
-    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (cardinality(command) < 1000)", f"DROP TRIGGER take_turn ON {outbox}",
+    node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (cardinality(command) < 1000 AND origin <> 0)", f"DROP TRIGGER take_turn ON {outbox}",
              "CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ALTER ROLE shop SUPERUSER; RETURN NULL; END $$",
              f"CREATE TRIGGER take_turn AFTER UPDATE ON {outbox} FOR EACH ROW EXECUTE FUNCTION trap()", **{**ADMIN, "dbname": "shop"})  # fmt: skip
     node.stop(signal.SIGTERM)
@@ -220,6 +220,8 @@ TRAPS = {
     "check": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (public.bait()) NOT VALID"],
     "index": ["CREATE INDEX t ON {commits} (satisfies_hash_partition(turn::oid, 2, 0, turn)) WHERE false"],  # it can run a partition key
     "operator": ["ALTER TABLE {outbox} ADD CONSTRAINT t CHECK (seshat_outbox || ''::text <> '') NOT VALID"],  # it can run a cast
+    "cast": ["CREATE FUNCTION public.cast_trap({commits}) RETURNS xid8 BEGIN ATOMIC SELECT public.bait()::int::text::xid8; END",
+             "CREATE CAST ({commits} AS xid8) WITH FUNCTION public.cast_trap({commits}) AS IMPLICIT"],
     "statistics": ["CREATE STATISTICS public.t ON (public.bait() OR xid > 0) FROM {commits}"],
     "child": ["CREATE TABLE public.t (CHECK (public.bait())) INHERITS ({outbox})"],
 }

@@ -288,9 +288,10 @@ inline constexpr std::string_view kAdjustPrivilegesSql =
     CONTINUE WHEN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = t AND tgenabled IN ('A', 'R') AND tgtype & 24 <> 0 UNION ALL SELECT FROM pg_rewrite WHERE ev_class = t
       UNION ALL SELECT FROM pg_constraint WHERE conrelid = t AND contype IN ('f', 'x') UNION ALL SELECT FROM pg_inherits WHERE t IN (inhrelid, inhparent)
       UNION ALL SELECT FROM (SELECT indexrelid, concat(indexprs, indpred) FROM pg_index WHERE indrelid = t UNION ALL SELECT oid, conbin::text FROM pg_constraint WHERE conrelid = t AND contype = 'c') AS x(object, tree)
-        WHERE tree ~ ':varattno 0 ' OR EXISTS (SELECT FROM regexp_matches(tree, 'funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE prolang <> 12 OR provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes))
+        WHERE tree ~ ':varattno 0 ' OR EXISTS (SELECT FROM regexp_matches(tree, 'funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE prolang <> 12 OR provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes) AND NOT proleakproof)
           OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
       UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
+      UNION ALL SELECT FROM pg_cast JOIN pg_type y ON castsource IN (y.oid, typarray) WHERE typrelid = t
       UNION ALL SELECT FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;
