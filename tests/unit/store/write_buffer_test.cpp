@@ -243,6 +243,8 @@ TEST_CASE("a key that changes again and again is written once", "[store][buffer]
   const std::uint64_t before = node->stats().flushed_row_count;
   for (const raft::Entry& one : log) node.apply(kData, {one});
   REQUIRE(write_out(node));
+  REQUIRE(eventually(
+      [&] { return node->stats().flushed_row_count != before; }));  // counted after the flush
   CHECK(node->stats().flushed_row_count ==
         before + 2);  // the key, and where the state machine stands
 }
