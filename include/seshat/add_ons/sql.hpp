@@ -10,7 +10,9 @@
 #ifndef SESHAT_ADD_ONS_SQL_HPP
 #define SESHAT_ADD_ONS_SQL_HPP
 
+#include <algorithm>
 #include <filesystem>
+#include <iterator>
 #include <memory>
 #include <optional>
 
@@ -65,7 +67,7 @@ class SqlOnServer final : public ServerAddOn, public sql::MetricsSource {
     return sql_ ? std::optional(sql_->metrics()) : std::nullopt;
   }
   void append_metrics(std::vector<Metric>& out) const override {
-    if (sql_) sql::append_metrics(sql_->metrics(), out);
+    if (sql_) std::ranges::copy(sql_->metrics().for_prometheus, std::back_inserter(out));
   }
 
   // Executes SESHAT.SQL.

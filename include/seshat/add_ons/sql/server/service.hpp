@@ -519,23 +519,49 @@ inline sql::Metrics Service::metrics() const {
         "this node has no current copy of the SQL database; see seshat sql status";
   }
   metrics.are_commits_blocked = status->are_commits_blocked;
-  metrics.is_archiving_failing = !wal_archiver_.unhealthy_reason().empty();
-  metrics.archive_lag_secs = wal_archiver_.lag_secs();
-  metrics.archive_gap_count = wal_archiver_.wal_gap_count();
-  if (const auto& primary = status->primary_services) {
-    metrics.is_outbox_failing = !primary->outbox.any_worker_error().empty();
-    metrics.outbox_pending_transaction_count = primary->outbox.pending_transaction_count();
-  }
   metrics.has_database_copy = has_database_copy(status->own_report());
+  std::uint64_t copy_count = 0;
   for (const auto& [node, report] : status->reports)
-    metrics.database_copy_count += has_database_copy(report) ? 1 : 0;
-  metrics.wal_end_lsn = wal_metadata.end_lsn;
-  metrics.retained_wal_bytes = wal_metadata.retained_bytes();
-  metrics.replay_lag_bytes = status->own_report().replay_lag_bytes;
-  metrics.connection_count = session_registry_.client_session_count();
-  metrics.postgres_failure_count = status->postgres_failure_count;
-  metrics.outbox_executed_command_count = outbox_command_counts_.executed_count;
-  metrics.outbox_failed_command_count = outbox_command_counts_.failed_count;
+    copy_count += has_database_copy(report) ? 1 : 0;
+  const auto& primary = status->primary_services;
+  metrics.for_prometheus = {
+      {"seshat_sql_serving", "gauge", "1 if SQL clients of this node reach a primary",
+       metrics.not_serving_reason.empty() ? 1U : 0U},
+      {"seshat_sql_is_primary", "gauge", "1 if this node's PostgreSQL is the primary",
+       metrics.is_primary ? 1U : 0U},
+      {"seshat_sql_primary_node", "gauge", "The id of the node with the primary; 0: none",
+       metrics.primary_node_id},
+      {"seshat_sql_commits_wait", "gauge", "1 if commits wait here until a majority has a copy",
+       metrics.are_commits_blocked ? 1U : 0U},
+      {"seshat_sql_archive_fails", "gauge", "1 if this node can't archive WAL",
+       wal_archiver_.unhealthy_reason().empty() ? 0U : 1U},
+      {"seshat_sql_archive_lag_seconds", "gauge",
+       "How long committed WAL has waited for this node's archive", wal_archiver_.lag_secs()},
+      {"seshat_sql_archive_gaps_total", "counter", "Gaps that this node has left in its archive",
+       wal_archiver_.wal_gap_count()},
+      {"seshat_sql_has_copy", "gauge", "1 if this node has a copy of the database",
+       metrics.has_database_copy ? 1U : 0U},
+      {"seshat_sql_copies", "gauge", "Nodes that report a copy of the database", copy_count},
+      {"seshat_sql_wal_bytes_total", "counter", "The end of the committed WAL",
+       wal_metadata.end_lsn},
+      {"seshat_sql_kept_wal_bytes", "gauge", "WAL that some node still needs",
+       wal_metadata.retained_bytes()},
+      {"seshat_sql_replay_lag_bytes", "gauge", "Committed WAL that this replica has not replayed",
+       status->own_report().replay_lag_bytes},
+      {"seshat_sql_connections", "gauge", "Connected SQL clients",
+       session_registry_.client_session_count()},
+      {"seshat_sql_failures_total", "counter",
+       "Failures of PostgreSQL, and of attempts to get a copy", status->postgres_failure_count},
+      {"seshat_sql_outbox_fails", "gauge", "1 if this node can't read an outbox",
+       primary && !primary->outbox.any_worker_error().empty() ? 1U : 0U},
+      {"seshat_sql_outbox_waiting", "gauge",
+       "Transactions whose commands of at_commit have not run",
+       primary ? primary->outbox.pending_transaction_count() : 0},
+      {"seshat_sql_outbox_executed_total", "counter", "Commands of at_commit that were executed",
+       outbox_command_counts_.executed_count},
+      {"seshat_sql_outbox_failed_total", "counter",
+       "Commands of at_commit that ended with an error", outbox_command_counts_.failed_count},
+  };
   return metrics;
 }
 
