@@ -296,7 +296,6 @@ TESTS_O  := $(call objects,$(UNITY_SRCS) $(CLUSTER_UNITY) $(UNIT_SRCS))
 SIM_O    := $(call objects,$(SIM_UNITY) $(SIM_DRIVER) $(SQL_DRIVER))
 BUDGET_O := $(call objects,$(BUDGET_SRCS))
 $(B)/src/%.o: private EXTRA := $(SEPARATE)
-$(B)/src/main.o: private EXTRA := $(SEPARATE) $(if $(filter optimized,$(VARIANT)),,-Og)
 $(TESTS_O): private EXTRA := $(SEPARATE) -Og
 $(B)/docs/examples/%.o: private EXTRA := $(SEPARATE) -Og
 $(call objects,$(ALL_ADD_ONS)): private EXTRA := $(if $(filter fuzz,$(VARIANT)),,$(SEPARATE))
@@ -359,7 +358,8 @@ $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 	@echo "  SHIM  $@"
 	@$(CXX) -x c -std=gnu11 -O2 -fPIC -shared $< -o $@ -ldl
 
-# Of a function that several objects contain, the linker keeps the first copy. So the best optimised come first.
+# Of a function that several objects contain, the linker keeps the first copy. Tests are compiled with less
+# optimisation, so the units come before them. For the program, the order does not matter.
 FIRST_O := $(BUDGET_O) $(UNITS_O)
 # A program appears only when it is complete, because `make check` runs tests while it links others.
 link = @echo "  LINK  $@"; $(CXX) $(FLAGS_$(VARIANT)) $(CXXFLAGS) $(LDFLAGS) \
