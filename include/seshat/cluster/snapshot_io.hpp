@@ -63,7 +63,7 @@ class SnapshotStore {
   // Builds a snapshot of the group, and stores `membership` in the snapshot.
   virtual void build_snapshot(GroupId group, ClusterMembership membership, BuildCallback done) = 0;
   // Replaces the checkpoint: a copy of all groups on disk, for an administrator. `done` gets its path.
-  // The store deletes it when disk space runs short, or is reclaimed on request.
+  // The store deletes it when disk space runs short, and before `seshat compact`.
   virtual void write_checkpoint(std::function<void(Result<std::string>)> done) = 0;
   // Prepares to store an incoming snapshot. `done` gets the writer for its rows, or an error.
   virtual void receive_snapshot(SnapshotMetadata metadata, ReceiveCallback done) = 0;

@@ -54,9 +54,9 @@ struct ShardView {
   std::uint64_t flushed_bytes = 0;  // see Storage::flushed_bytes(); set only by hold_view()
 };
 
-// The parts of a shard that reads on the event loop use. The pointers stay valid.
+// What a read on the event loop needs from a shard. The pointers stay valid.
 struct LiveShard {
-  // It never reads the disk. Looking up a row that is not cached returns kNotInMemory.
+  // This map never reads the disk. Looking up a row that is not cached returns kNotInMemory.
   const OrderedMap* rows = nullptr;
   // Keeps the rows, their storage numbers, the access state and the applied time from changing.
   // Hold it for one short read.

@@ -207,8 +207,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
 
  private:
-  // Such a candidate gets no vote. Release 1.2 would begin the log with entries that this node must
-  // refuse (format/old_entries.hpp), so nothing could commit. This node can win instead.
+  // Returns whether a node of 1.2 with an empty log asks for a vote. This node ignores that request.
+  // As leader, that node would write entries that this one must refuse (format/old_entries.hpp).
   [[nodiscard]] bool is_first_candidacy_of_old_release(NodeId from,
                                                        const raft::Message& message) const {
     const auto* request = std::get_if<raft::RequestVote>(&message.body);

@@ -358,7 +358,7 @@ TEST_CASE("a checkpoint is a database, which stays until the next start", "[stor
   CHECK(std::filesystem::is_empty(snapshots));
 }
 
-TEST_CASE("serving goes on while a checkpoint is written", "[store][snapshot]") {
+TEST_CASE("the store keeps serving while it writes a checkpoint", "[store][snapshot]") {
   MemoryDisk disk;
   Gate gate;
   std::atomic<bool> reached{false};

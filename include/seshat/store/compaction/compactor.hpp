@@ -156,9 +156,9 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
-    // The views that were open when the last full compaction began, and what it could not free.
+    // The views that were open when the last full compaction began.
     std::vector<EmptiedDatabaseTracker::View> pinning_views;
-    DeadBytesEstimate pinned;
+    DeadBytesEstimate pinned;  // what that compaction could not free
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool has_flushed_before_compaction = true;

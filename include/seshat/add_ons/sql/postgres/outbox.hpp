@@ -362,7 +362,7 @@ inline std::optional<std::string> Outbox::await_commands(Oid database_oid, Pid p
     state_changed_.wait_for(lock, kPollInterval);
     for (const auto& [xid, should_wait] : awaited_session.should_wait_by_xid)
       latest_progress_at_ms = std::max(latest_progress_at_ms, worker->last_progress_at_ms(xid));
-    // A failing worker sees no transaction end, so each statement comes here. Only the first waits long.
+    // If the worker is failing, the timeout counts from its first failure. Later statements are warned at once.
     const auto failing_since_ms = worker->is_connected ? std::nullopt : worker->failing_since_ms;
     if (clock_.now_ms() <
         failing_since_ms.value_or(latest_progress_at_ms) + kShardProgressTimeoutMs)

@@ -256,6 +256,7 @@ inline constexpr std::string_view kDescribeSchemaQuery =
 // Returns whether `text` refers to Seshat's schema, as seshat.get, "seshat"."outbox" or a dump's grant
 // does. A setting such as seshat.wait does not count.
 [[nodiscard]] inline bool names_key_function(std::string_view text) {
+  // "N SCHEMA" matches both ON SCHEMA and IN SCHEMA.
   for (const char* name : {"N SCHEMA seshat ", "N SCHEMA seshat;", "N SCHEMA \"seshat\"",
                            "seshat_outbox", "seshat_commits"})
     if (text.find(name) != text.npos) return true;
