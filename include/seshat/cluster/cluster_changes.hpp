@@ -166,6 +166,10 @@ class ClusterChangeCoordinator {
     return {CallStatus::kNotLeader, "node " + std::to_string(leader.value) + " leads",
             membership_.peer_addr(leader), membership_.client_addr(leader)};
   }
+  // A founder knows the first leader a moment before it learns the cluster's id.
+  [[nodiscard]] static CallReply no_cluster_id_reply() {
+    return {CallStatus::kNotReady, "a node has not learnt the cluster's id yet"};
+  }
   [[nodiscard]] CallRequest make_admin_rpc(const AdminRequest& request) const {
     return {membership_.self().node_id, membership_.cluster_id(), {}, request};
   }
@@ -469,10 +473,11 @@ class ClusterChangeCoordinator {
 
 inline void ClusterChangeCoordinator::route_admin_request(const AdminRequest& request,
                                                           ReplyCallback on_reply) {
-  if (request.action == AdminAction::kTransferLeader) {
-    return transfer_leadership(request, true, std::move(on_reply));
-  }
   const NodeId leader = system_replica().raft().leader();
+  if (membership_.cluster_id().empty())
+    return on_reply(leader == NodeId{} ? not_leader_reply() : no_cluster_id_reply());
+  if (request.action == AdminAction::kTransferLeader)
+    return transfer_leadership(request, true, std::move(on_reply));
   if (leads_system_group() || leader == NodeId{})
     return handle_admin_request(request, std::move(on_reply));
   other_nodes_.call(leader, make_admin_rpc(request), std::move(on_reply));
@@ -482,13 +487,13 @@ inline void ClusterChangeCoordinator::handle_peer_request(const CallRequest& req
                                                           ReplyCallback on_reply) {
   if (request.join) return handle_join_request(*request.join, std::move(on_reply));
   const std::string& cluster_id = membership_.cluster_id();
+  if (request.admin && (cluster_id.empty() || request.cluster_id.empty()))
+    return on_reply(no_cluster_id_reply());
   // A request without an action only asks whether both nodes belong to the same cluster (see
   // ClusterMember::check_join_addr()). Until this node has a cluster id, it can't tell, and so
   // reports no mismatch.
-  const bool can_compare_cluster_ids = request.admin || !cluster_id.empty();
-  if (can_compare_cluster_ids && request.cluster_id != cluster_id) {
+  if (!cluster_id.empty() && request.cluster_id != cluster_id)
     return on_reply({CallStatus::kWrongCluster, "the request came from another cluster"});
-  }
   if (!request.admin)
     return on_reply({.status = CallStatus::kRefused,
                      .reason = "the request contains no action",

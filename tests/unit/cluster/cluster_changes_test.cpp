@@ -850,6 +850,21 @@ TEST_CASE("a peer's question is answered by who was asked, and by nobody else", 
   CHECK(town->voters().size() == 3);
 }
 
+TEST_CASE("a change is refused only for now while a founder lacks the cluster's id", "[changes]") {
+  const bool does_leader_lack_id = GENERATE(false, true);
+  Town town(3, 0, {true, Town::kAnswerTimeoutMs}, {});
+  for (std::uint64_t id = 1; id <= 3; ++id) town.at(id).reads_nothing = true;
+  town.run_until([&] { return town.leader() != 0; });
+  town.leading().reads_nothing = does_leader_lack_id;
+  town.run_for(500);
+  for (const AdminAction action : {AdminAction::kLeave, AdminAction::kTransferLeader}) {
+    const Town::Answered& answered = town.ask(town.follower(), action, 3);
+    town.run_until([&] { return !answered.replies.empty(); });
+    CHECK(answered.only().status == CallStatus::kNotReady);
+  }
+  if (does_leader_lack_id) CHECK(town.done(AdminAction::kLeave, 3).status == CallStatus::kNotReady);
+}
+
 TEST_CASE("without a leader a change is refused for now", "[changes]") {
   Town town(3);
   const CallReply reply = town.ask(1, AdminAction::kLeave, 2).only();
