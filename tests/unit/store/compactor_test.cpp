@@ -77,6 +77,19 @@ struct Rows {
     while (!result) compactor.run_compaction_round();
     return *result;
   }
+  // Runs the compactor until it has estimated the dead bytes, and has done what follows from that.
+  void estimate_and_compact() {
+    group().dead_bytes = UINT64_MAX;
+    REQUIRE(eventually(
+        [&] { return !compactor.run_compaction_round() && group().dead_bytes != UINT64_MAX; }));
+  }
+  [[nodiscard]] auto open_view() {
+    return point_in_time_view(group().applied_data.current_generation(),
+                              *database.column_families_of(kData).emptied_database_tracker);
+  }
+  [[nodiscard]] std::uint64_t compacted_bytes() const {
+    return database.rocksdb_counter(rocksdb::COMPACT_WRITE_BYTES);
+  }
   [[nodiscard]] std::uint64_t skipped_rows() const {
     return database.rocksdb_counter(rocksdb::NUMBER_ITER_SKIP);
   }
@@ -221,13 +234,10 @@ TEST_CASE("under a view, rows that are newer than the view are freed, and older 
     });
   };
   rows.write(0, 400, 100'000);
-  auto view = point_in_time_view(rows.group().applied_data.current_generation(),
-                                 *rows.database.column_families_of(kData).emptied_database_tracker);
+  auto view = rows.open_view();
   for (int i = 0; i < 2; ++i) rows.write(0, 400, 100'000);
   REQUIRE(settles_below(90 * kMb));  // a compactor that ignores the view never settles
-  const auto newer_view =
-      point_in_time_view(rows.group().applied_data.current_generation(),
-                         *rows.database.column_families_of(kData).emptied_database_tracker);
+  const auto newer_view = rows.open_view();
   rows.compactor.run_compaction_round();
   view.reset();
   CHECK(settles_below(50 * kMb));
@@ -236,11 +246,9 @@ TEST_CASE("under a view, rows that are newer than the view are freed, and older 
 TEST_CASE("what only a newer view has kept is freed while an older one stays", "[store]") {
   Rows rows;
   rows.disk.set_free_space(1000 * kMb);
-  EmptiedDatabaseTracker& tracker =
-      *rows.database.column_families_of(kData).emptied_database_tracker;
-  const auto older = point_in_time_view(rows.group().applied_data.current_generation(), tracker);
+  const auto older = rows.open_view();
   rows.write(0, 400, 100'000);
-  auto newer = point_in_time_view(rows.group().applied_data.current_generation(), tracker);
+  auto newer = rows.open_view();
   rows.write(0, 400, 0);
   REQUIRE(rows.compact_all());
   newer.reset();
@@ -249,25 +257,37 @@ TEST_CASE("what only a newer view has kept is freed while an older one stays", "
   }));
 }
 
-TEST_CASE("neither scans nor a newer view repeat a compaction that a view has made useless",
-          "[store]") {
+TEST_CASE("scans do not repeat a compaction that a view has made useless", "[store]") {
   Rows rows;
-  const auto open_view = [&] {
-    return point_in_time_view(rows.group().applied_data.current_generation(),
-                              *rows.database.column_families_of(kData).emptied_database_tracker);
-  };
   rows.write(0, 20'000, 1500);
-  const auto view = open_view();
+  const auto view = rows.open_view();
   rows.write(0, 20'000, 0);
+  const Stopwatch stopwatch;
   REQUIRE(rows.compact_all());
-  const std::uint64_t written_bytes = rows.database.rocksdb_counter(rocksdb::COMPACT_WRITE_BYTES);
-  // The compactor's pauses end within this time.
-  for (const Stopwatch stopwatch; stopwatch.elapsed_us() < 2'000'000;) {
+  const std::uint64_t cooldown_ends_us = 5 * stopwatch.elapsed_us();
+  const std::uint64_t compacted_bytes = rows.compacted_bytes();
+  // Without the view, these scans would be worth a compaction.
+  while (rows.skipped_rows() < 2'000'000 || stopwatch.elapsed_us() < cooldown_ends_us)
     (void)rows.map().scan("", "\xff", [](auto, auto) { return true; });
-    const auto newer_view = stopwatch.elapsed_us() % 2 == 0 ? open_view() : nullptr;
-    rows.compactor.run_compaction_round();
-  }
-  CHECK(rows.database.rocksdb_counter(rocksdb::COMPACT_WRITE_BYTES) == written_bytes);
+  rows.estimate_and_compact();
+  CHECK(rows.compacted_bytes() == compacted_bytes);
+}
+
+TEST_CASE("views that began after a deletion repeat its compaction only once", "[store]") {
+  Rows rows;
+  rows.disk.set_free_space(1000 * kMb);
+  rows.write(0, 400, 100'000);
+  const auto oldest = rows.open_view();
+  rows.write(0, 400, 0);
+  auto newest = rows.open_view();
+  REQUIRE(rows.compact_all());
+  const auto replace_newest_view = [&] {
+    newest = rows.open_view();
+    rows.estimate_and_compact();
+    return rows.compacted_bytes();
+  };
+  const std::uint64_t compacted_bytes = replace_newest_view();
+  CHECK(replace_newest_view() == compacted_bytes);
 }
 
 TEST_CASE("a compaction that could fill the disk does not begin, and says why", "[store]") {

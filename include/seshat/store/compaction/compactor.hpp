@@ -156,7 +156,7 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
-    // The views that were open when the last full compaction began.
+    // The views that may need the rows that the last full compaction could not free.
     std::vector<EmptiedDatabaseTracker::View> pinning_views;
     DeadBytesEstimate pinned;  // what that compaction could not free
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
@@ -222,14 +222,17 @@ class StoreCompactor {
   void begin_full_compaction(StoreGroup& group, std::uint64_t tolerated_blob_garbage_bytes) {
     const std::shared_ptr<const DataGeneration> generation =
         group.applied_data.current_generation();
-    compaction_state_of(group).has_flushed_before_compaction =
+    GroupCompactionState& state = compaction_state_of(group);
+    state.has_flushed_before_compaction =
         database_.try_flush_memtables({&generation->column_family()});
-    compaction_state_of(group).full_compaction_plan =
-        make_compaction_picker(*generation).plan_full_compaction();
-    compaction_state_of(group).full_compaction_plan->tolerated_blob_garbage_bytes =
-        tolerated_blob_garbage_bytes;
-    compaction_state_of(group).full_compaction_started_at = Clock::now();
-    compaction_state_of(group).pinning_views = open_views();
+    state.full_compaction_plan = make_compaction_picker(*generation).plan_full_compaction();
+    state.full_compaction_plan->tolerated_blob_garbage_bytes = tolerated_blob_garbage_bytes;
+    state.full_compaction_started_at = Clock::now();
+    // A view can't need rows that died before it began. So newer views count only if more have died.
+    std::erase_if(state.pinning_views, [](const auto& view) { return view.rows.expired(); });
+    if (state.pinning_views.empty() || state.dead_bytes_estimate.dead_bytes >
+                                           state.pinned.dead_bytes + max_dead_bytes(group, false))
+      state.pinning_views = open_views();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
