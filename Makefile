@@ -313,16 +313,16 @@ export CCACHE_SLOPPINESS := pch_defines,time_macros
 STANDARD_PCH := $(B)/src/precompiled/standard.hpp.gch
 ASIO_PCH     := $(B)/src/precompiled/asio.hpp.gch
 TESTS_PCH    := $(B)/tests/support/precompiled.hpp.gch
-$(UNITS_O) $(SIM_O): $(STANDARD_PCH) $(ASIO_PCH)
+$(UNITS_O) $(B)/src/main.o $(SIM_O): $(STANDARD_PCH) $(ASIO_PCH)
 $(UNITS_O) $(SIM_O): private USES := $(STANDARD_PCH)
-$(patsubst %,$(B)/src/units/%.o,server network sql): private USES := $(ASIO_PCH)
+$(B)/src/main.o $(patsubst %,$(B)/src/units/%.o,server network sql): private USES := $(ASIO_PCH)
 $(TESTS_O): $(TESTS_PCH)
 $(filter-out %/crash.o,$(TESTS_O)): private USES := $(TESTS_PCH)
 $(TESTS_PCH): private EXTRA := -Og
 $(TESTS_PCH): tests/support/catch.hpp
 # With one target to wait for, make starts the objects in their order.
 .PHONY: precompiled
-$(UNITS_O) $(TESTS_O): | precompiled
+$(UNITS_O) $(B)/src/main.o $(TESTS_O): | precompiled
 precompiled: $(ASIO_PCH) $(STANDARD_PCH) $(if $(filter quick-test,$(MAKECMDGOALS)),$(TESTS_PCH))
 endif
 
