@@ -94,6 +94,23 @@ inline std::string format_database_index_error(std::string_view text) {
   return std::nullopt;
 }
 
+// Parses the two values after LIMIT into `query.offset` and `query.limit`. On failure, writes an
+// error reply and returns false.
+[[nodiscard]] bool parse_limit(resp::Writer& reply, Args values, auto& query) {
+  const auto offset = parse_integer_or_reply(reply, values[0]);
+  const auto limit = offset ? parse_integer_or_reply(reply, values[1]) : std::nullopt;
+  if (!limit) return false;
+  query.offset = *offset;
+  query.limit = *limit;
+  return true;
+}
+
+// Parses the count of LPOP, SPOP, ZPOPMIN and their like, which defaults to 1. On failure, writes an
+// error reply and returns nullopt.
+[[nodiscard]] inline std::optional<std::int64_t> parse_pop_count(resp::Writer& reply, Args args) {
+  return args.size() < 3 ? 1 : parse_integer_at_least(reply, args[2], 0, kNotPositiveError);
+}
+
 // Parses a count that may be negative. INT64_MIN is refused, because it can't be negated. On
 // failure, writes an error reply and returns nullopt.
 [[nodiscard]] inline std::optional<std::int64_t> parse_signed_count(resp::Writer& reply,

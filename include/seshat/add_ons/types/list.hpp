@@ -77,10 +77,7 @@ inline void push_and_reply(WriteCall& call, ListEnd end, MissingKeyPolicy missin
 inline void pop_and_reply(WriteCall& call, ListEnd end) {
   if (call.args.size() > 3) return call.reply.error(wrong_arity_error(call.name));
   const bool has_count = call.args.size() == 3;
-  std::optional<std::int64_t> count = 1;
-  if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
-                                              arguments::kNotPositiveError);
+  const std::optional<std::int64_t> count = arguments::parse_pop_count(call.reply, call.args);
   if (!count || call.is_validation_only()) return;
   WritableList list(call, call.args[1]);
   if (list.failed_to_open()) return;

@@ -242,10 +242,7 @@ inline void sadd(WriteCall& call) {
 inline void spop(WriteCall& call) {
   const bool has_count = call.args.size() > 2;
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
-  std::optional<std::int64_t> count = 1;
-  if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
-                                              arguments::kNotPositiveError);
+  const std::optional<std::int64_t> count = arguments::parse_pop_count(call.reply, call.args);
   if (!count || call.is_validation_only()) return;
   WritableSet set(call, call.args[1]);
   if (set.failed_to_open()) return;

@@ -55,12 +55,7 @@ inline bool parse_sort_options(Args options, bool allows_store_option, SortQuery
     } else if (equals_ignoring_case(option_name, "alpha")) {
       query.is_alphabetic = true;
     } else if (equals_ignoring_case(option_name, "limit") && remaining_arg_count >= 2) {
-      const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
-      const auto limit =
-          offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
-      if (!limit) return false;
-      query.offset = *offset;
-      query.limit = *limit;
+      if (!arguments::parse_limit(reply, options.subspan(i + 1), query)) return false;
       i += 2;
     } else if (allows_store_option && equals_ignoring_case(option_name, "store") &&
                remaining_arg_count >= 1) {

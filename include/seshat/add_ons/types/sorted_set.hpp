@@ -133,12 +133,7 @@ inline bool parse_range_options(Args options, ImpliedRangeOptions implied_option
     if (!implied_options.stores_result && equals_ignoring_case(option_name, "withscores")) {
       query.with_scores = true;
     } else if (equals_ignoring_case(option_name, "limit") && i + 2 < options.size()) {
-      const auto offset = arguments::parse_integer_or_reply(reply, options[i + 1]);
-      const auto limit =
-          offset ? arguments::parse_integer_or_reply(reply, options[i + 2]) : std::nullopt;
-      if (!limit) return false;
-      query.offset = *offset;
-      query.limit = *limit;
+      if (!arguments::parse_limit(reply, options.subspan(i + 1), query)) return false;
       i += 2;
     } else if (!implied_options.is_reverse && equals_ignoring_case(option_name, "rev")) {
       implied_options.is_reverse = true;
@@ -502,10 +497,7 @@ inline std::vector<ScoredMember> pop_members(const WriteCall& call, SortedSet& s
 inline void pop_members_and_reply(WriteCall& call, bool pops_lowest) {
   if (call.args.size() > 3) return call.reply.error(arguments::kSyntaxError);
   const bool has_count = call.args.size() == 3;
-  std::optional<std::int64_t> count = 1;
-  if (has_count)
-    count = arguments::parse_integer_at_least(call.reply, call.args[2], 0,
-                                              arguments::kNotPositiveError);
+  const std::optional<std::int64_t> count = arguments::parse_pop_count(call.reply, call.args);
   if (!count || call.is_validation_only()) return;
   WritableSortedSet set(call, call.args[1]);
   if (set.failed_to_open()) return;
