@@ -8,6 +8,7 @@
 #include <string_view>
 
 #include "fuzz/target.hpp"
+#include "support/glob.hpp"
 
 namespace seshat::fuzz {
 

@@ -16,7 +16,6 @@
 #include "seshat/add_ons/http/trace_exporter.hpp"
 #include "seshat/config/rules.hpp"
 #include "seshat/server/add_on.hpp"
-#include "seshat/server/event_loop.hpp"
 
 namespace seshat {
 

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/base/glob.hpp - Redis' glob patterns: * ? [a-z] [^a-z], and \ to escape a character.
 //
-//   glob_matches("max*", "maxclients")                                  true
-//   glob_matches("h[ae]llo", "HELLO", CaseSensitivity::kInsensitive)    true
+//   GlobMatcher().matches("max*", "maxclients")                                  true
+//   GlobMatcher().matches("h[ae]llo", "HELLO", CaseSensitivity::kInsensitive)    true
 //
 // Cost:    a mismatch backtracks only to the last star. So the worst case is O(pattern * text),
 //          even for hostile patterns such as "a*a*a*a*b". Huge inputs can still take hours. For a
@@ -53,12 +53,6 @@ class GlobMatcher {
 
 inline constexpr std::string_view kPatternTooSlowError =
     "ERR pattern too slow: comparing it would take too long; use a shorter or simpler one";
-
-[[nodiscard]] constexpr bool glob_matches(
-    std::string_view pattern, std::string_view text,
-    CaseSensitivity case_sensitivity = CaseSensitivity::kSensitive) {
-  return GlobMatcher().matches(pattern, text, case_sensitivity);
-}
 
 // The limit for is_cheap_to_match(). Only the part of a pattern after its first '*' is costly,
 // because the matcher may retry that part at every position of the text.

@@ -37,7 +37,6 @@
 #include "seshat/config/client_limits.hpp"
 #include "seshat/config/key_event_classes.hpp"
 #include "seshat/config/memory_budget.hpp"
-#include "seshat/config/profile.hpp"
 #include "seshat/config/values.hpp"
 
 namespace seshat {

@@ -19,7 +19,6 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/config/address.hpp"
-#include "seshat/config/client_limits.hpp"
 #include "seshat/config/client_port.hpp"
 #include "seshat/config/memory_budget.hpp"
 #include "seshat/config/profile.hpp"

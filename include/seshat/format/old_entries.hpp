@@ -19,7 +19,6 @@
 #include <vector>
 
 #include "seshat/format/codec.hpp"
-#include "seshat/format/releases.hpp"
 
 namespace seshat {
 

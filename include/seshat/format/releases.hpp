@@ -17,7 +17,6 @@
 #include <string_view>
 
 #include "seshat/format/cluster_version.hpp"
-#include "seshat/version.hpp"
 
 namespace seshat {
 

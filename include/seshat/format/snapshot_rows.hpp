@@ -20,7 +20,6 @@
 #include <variant>
 
 #include "seshat/base/bytes.hpp"
-#include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/format/records.hpp"
 

@@ -18,7 +18,6 @@
 #include <optional>
 #include <string>
 
-#include "seshat/base/result.hpp"
 #include "seshat/cluster/replica/apply_pauses.hpp"
 #include "seshat/cluster/replica_io.hpp"
 #include "seshat/cluster/replica_progress.hpp"

@@ -18,7 +18,6 @@
 
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/config/keys.hpp"
 #include "seshat/config/peer_security.hpp"
 #include "seshat/node/local_node.hpp"
 

@@ -31,7 +31,6 @@
 #include "seshat/format/records.hpp"
 #include "seshat/peer/codec.hpp"
 #include "seshat/peer/core.hpp"
-#include "seshat/peer/credentials.hpp"
 #include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/link.hpp"
 #include "seshat/peer/reactor.hpp"

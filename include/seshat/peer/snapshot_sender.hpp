@@ -38,7 +38,6 @@
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/peer/codec.hpp"
 #include "seshat/peer/core.hpp"
-#include "seshat/peer/credentials.hpp"
 #include "seshat/peer/link.hpp"
 
 namespace seshat::peer_detail {

@@ -24,7 +24,6 @@
 #include "seshat/store/generation.hpp"
 #include "seshat/store/group.hpp"
 #include "seshat/store/map.hpp"
-#include "seshat/store/storage.hpp"
 
 namespace seshat {
 

@@ -6,6 +6,7 @@
 #include <string_view>
 
 #include "support/catch.hpp"
+#include "support/glob.hpp"
 
 namespace seshat::glob_test {
 namespace {

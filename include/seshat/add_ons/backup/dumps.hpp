@@ -40,7 +40,6 @@
 #include "seshat/kv/arguments.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands/collection_calls.hpp"
-#include "seshat/kv/commands/encodings.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::stream_items {

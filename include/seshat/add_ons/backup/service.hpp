@@ -57,7 +57,6 @@
 #include "seshat/format/error_codes.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/format/shard_map.hpp"
-#include "seshat/kv/apply.hpp"
 #include "seshat/kv/commands/encodings.hpp"
 #include "seshat/kv/function_store.hpp"
 #include "seshat/kv/replicated_store.hpp"

@@ -21,19 +21,16 @@
 #include <thread>
 #include <utility>
 
-#include "seshat/add_ons/backup/disk_file.hpp"
 #include "seshat/add_ons/backup/file.hpp"
 #include "seshat/add_ons/backup/places.hpp"
 #include "seshat/add_ons/backup/rdb_file.hpp"
 #include "seshat/add_ons/backup/record.hpp"
-#include "seshat/add_ons/backup/sql_file.hpp"
 #include "seshat/add_ons/cli/client.hpp"
 #include "seshat/add_ons/cli/options.hpp"
 #include "seshat/add_ons/cli/sql_backup.hpp"
 #include "seshat/add_ons/cli/table.hpp"
 #include "seshat/base/calendar.hpp"
 #include "seshat/base/result.hpp"
-#include "seshat/base/thread.hpp"
 #include "seshat/resp.hpp"
 
 namespace seshat::cli {

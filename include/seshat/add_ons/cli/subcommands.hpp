@@ -18,7 +18,6 @@
 #include <string_view>
 
 #include "seshat/add_ons/cli/archive.hpp"
-#include "seshat/add_ons/cli/backup_schedule.hpp"
 #include "seshat/add_ons/cli/copies.hpp"
 #include "seshat/add_ons/cli/doctor.hpp"
 #include "seshat/add_ons/cli/flags.hpp"

@@ -44,7 +44,6 @@
 #include "seshat/server/clients.hpp"
 #include "seshat/server/control.hpp"
 #include "seshat/server/stats.hpp"
-#include "seshat/server/subscriptions.hpp"
 #include "seshat/server/users.hpp"
 
 namespace seshat {

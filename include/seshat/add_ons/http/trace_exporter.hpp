@@ -31,7 +31,6 @@
 #include "seshat/base/log.hpp"
 #include "seshat/base/random.hpp"
 #include "seshat/base/thread.hpp"
-#include "seshat/cluster/topology.hpp"
 #include "seshat/config/keys.hpp"
 #include "seshat/server/request_traces.hpp"
 #include "seshat/version.hpp"

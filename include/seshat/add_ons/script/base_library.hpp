@@ -22,7 +22,6 @@
 #include <charconv>
 #include <cstddef>
 #include <cstdint>
-#include <initializer_list>
 #include <limits>
 #include <lua.hpp>
 #include <optional>

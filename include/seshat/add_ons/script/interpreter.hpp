@@ -51,7 +51,6 @@
 #include "seshat/add_ons/script/struct_library.hpp"
 #include "seshat/add_ons/script/table_library.hpp"
 #include "seshat/add_ons/script/vm_costs.hpp"
-#include "seshat/base/crypto.hpp"
 #include "seshat/kv/library_function.hpp"
 #include "seshat/resp.hpp"
 

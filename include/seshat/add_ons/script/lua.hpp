@@ -14,7 +14,6 @@
 #define SESHAT_ADD_ONS_SCRIPT_LUA_HPP
 
 #include "seshat/add_ons/script/availability.hpp"
-#include "seshat/kv/library_function.hpp"
 
 #ifdef SESHAT_WITH_LUA
 #include "seshat/add_ons/script/interpreter.hpp"

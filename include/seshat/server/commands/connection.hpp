@@ -21,8 +21,6 @@
 #include "seshat/kv/command.hpp"
 #include "seshat/server/commands/replication.hpp"
 #include "seshat/server/control.hpp"
-#include "seshat/server/subscriptions.hpp"
-#include "seshat/version.hpp"
 
 namespace seshat::connection_commands {
 

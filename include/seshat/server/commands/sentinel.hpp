@@ -33,7 +33,6 @@
 #include "seshat/cluster/topology.hpp"
 #include "seshat/node/metrics.hpp"
 #include "seshat/server/control.hpp"
-#include "seshat/server/subscriptions.hpp"
 
 namespace seshat::sentinel_commands {
 

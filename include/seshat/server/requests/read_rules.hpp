@@ -13,7 +13,6 @@
 
 #include "seshat/kv.hpp"
 #include "seshat/kv/shards/access_state.hpp"
-#include "seshat/kv/shards/read_write_sets.hpp"
 #include "seshat/kv/shards/versioned_read.hpp"
 #include "seshat/server/requests/routing.hpp"
 

@@ -28,7 +28,6 @@
 #include <utility>
 #include <vector>
 
-#include "seshat/add_ons/backup/sql_file.hpp"
 #include "seshat/add_ons/sql/postgres/archive.hpp"
 #include "seshat/add_ons/sql/postgres/home.hpp"
 #include "seshat/add_ons/sql/postgres/outbox.hpp"

@@ -24,7 +24,6 @@
 
 #include "seshat/add_ons/sql/group.hpp"
 #include "seshat/add_ons/sql/postgres/pipe.hpp"
-#include "seshat/add_ons/sql/reports.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/random.hpp"
 
