@@ -80,6 +80,9 @@ def test_a_copy_leaves_the_outside_alone(start_cluster, how):
              "UPDATE cron.job SET active = jobid = 2", "SELECT pg_replication_origin_create('o' || n) FROM generate_series(1, 20) n",
              "SELECT pg_replication_origin_advance('o' || n, '0/1') FROM generate_series(1, 20) n",
              "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false)", "ALTER SUBSCRIPTION s ENABLE",
+             *(f"CREATE SUBSCRIPTION s{n} CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false)" for n in range(11)),
+             *(f"ALTER SUBSCRIPTION s{n} ENABLE" for n in range(11)),
+             "DELETE FROM pg_shdepend WHERE classid = 'pg_extension'::regclass",  # as if release 1.2 had installed it
              "BEGIN", "CREATE TABLE t ()", "PREPARE TRANSACTION 'open'", **app)  # fmt: skip
     require(lambda: "apply worker" in node.postgres_log(), "the subscription runs")
     done(node.seshat("backup", backup))
@@ -102,7 +105,7 @@ def test_a_copy_leaves_the_outside_alone(start_cluster, how):
         (copy.data / "sql/postgresql.log").unlink()
         done(seshat(how, "--config", copy.config, "--yes"))
     copy.start()
-    state = "SELECT (SELECT subenabled FROM pg_subscription), ARRAY(SELECT active FROM cron.job ORDER BY jobid), current_setting('max_logical_replication_workers')"
+    state = "SELECT (SELECT DISTINCT subenabled FROM pg_subscription), ARRAY(SELECT active FROM cron.job ORDER BY jobid), current_setting('max_logical_replication_workers')"
     same((staging.primary().sql(state, **app), "apply worker" in copy.postgres_log()), ([(False, [False, False], "2")], False))
     copy.sql(*re.findall(r'undo="(.*?)"', copy.log.read_text()), "COMMIT PREPARED 'open'", **app)
     require(lambda: "apply worker" in copy.postgres_log(), "the subscription runs again")

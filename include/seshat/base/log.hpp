@@ -129,6 +129,14 @@ class Logger {
     return logger;
   }
 
+  // Returns a copy of this logger that ignores enable_rate_limit(). Use it for lines that are the only
+  // record of something.
+  [[nodiscard]] Logger without_rate_limit() const {
+    Logger logger = *this;
+    logger.has_rate_limit_ = false;
+    return logger;
+  }
+
   // Sets the level of every copy of this logger, including those made by with_fields() and for_component().
   void set_level(LogLevel level) const {
     shared_state_->level.store(level, std::memory_order_relaxed);
@@ -195,7 +203,8 @@ class Logger {
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
   void write_rate_limited(LogLevel level, std::string_view message, LogFields fields,
                           SourceLine source) const {
-    if (!shared_state_->is_rate_limit_enabled || passes_rate_limit(level, message)) {
+    if (!has_rate_limit_ || !shared_state_->is_rate_limit_enabled ||
+        passes_rate_limit(level, message)) {
       write_line(level, component_, message, fields, source);
     }
   }
@@ -207,6 +216,7 @@ class Logger {
 
   std::shared_ptr<SharedState> shared_state_;
   LogComponent component_ = LogComponent::kServer;
+  bool has_rate_limit_ = true;
   LogFormat format_;
   LogSink sink_;
   std::string preformatted_fields_;  // the fields from with_fields(), already formatted

@@ -40,10 +40,7 @@ class Upkeep {
     if (!connection_) return Error{last_error_};
     Result<void> result = postgres::adjust_template0(home_, *connection_);
     if (result && home_.contains(postgres::kCopyMarkerFile)) result = isolate_copy();
-    const auto rows =
-        result ? connection_->query(
-                     "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')")
-               : result.error();
+    const auto rows = result ? connection_->query(kDatabasesQuery) : result.error();
     if (!rows) return rows.error();
     std::set<std::uint64_t> oids;
     for (const auto& row : *rows) oids.insert(postgres::parse_uint_or_zero(row.at(0)));
@@ -82,6 +79,9 @@ class Upkeep {
   [[nodiscard]] bool needs_restart() const { return needs_restart_; }
 
  private:
+  static constexpr const char* kDatabasesQuery =
+      "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')";
+
   // Disables the subscriptions and the jobs of pg_cron in a new copy of a database. A subscription
   // would take changes from the original's slot, and a job would repeat the original's work. Until
   // now, the settings have kept both from running.
@@ -110,11 +110,9 @@ class Upkeep {
     return needs_restart_ ? Error{"it restarts once, to allow subscriptions and jobs again"}
                           : result;
   }
-  // This start may lack the settings of pg_cron, so it also looks where superusers have extensions.
+  // This start may lack the settings of pg_cron, so it looks into all databases.
   [[nodiscard]] Result<void> disable_cron_jobs() {
-    const auto rows = connection_->query(R"sql(SELECT oid FROM pg_database
-      WHERE datname IN (current_setting('cron.database_name', true), 'postgres') OR oid IN (SELECT dbid FROM pg_shdepend
-        JOIN pg_authid r ON r.oid = refobjid WHERE classid = 'pg_extension'::regclass AND rolsuper))sql");
+    const auto rows = connection_->query(kDatabasesQuery);
     if (!rows) return rows.error();
     for (const postgres::Connection::Row& row : *rows) {
       const auto database = postgres::open_database_by_oid(home_, *connection_,
@@ -139,8 +137,9 @@ class Upkeep {
     const auto rows = connection.query(statement);
     if (!rows) return rows.error();
     for (const postgres::Connection::Row& row : *rows)
-      logger_.warn("disabled a subscription or jobs, because this database is a copy",
-                   {{"undo", row.at(0)}, {"database", row.at(1)}});
+      logger_.without_rate_limit().warn(
+          "disabled a subscription or jobs, because this database is a copy",
+          {{"undo", row.at(0)}, {"database", row.at(1)}});
     return {};
   }
 
