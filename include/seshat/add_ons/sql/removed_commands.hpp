@@ -38,7 +38,13 @@ inline constexpr std::string_view kUseSqlAdvice =
        "  FROM pg_database WHERE datname = current_database() \\gexec"},
       {"operator", "CREATE USER $1 IN ROLE pg_monitor, pg_signal_backend;\n\\password $1"},
       {"keys", "GRANT seshat_keys TO $1;"},
-      {"keys off", "REVOKE seshat_keys FROM $1;"},
+      {"keys off",
+       "REVOKE seshat_keys FROM $1;\n"
+       "-- A user keeps the keys through a function or view that it has given to seshat_keys.\n"
+       "-- So run the following in each database that the query lists, after CREATE ROLE nobody:\n"
+       "-- REASSIGN OWNED BY seshat_keys TO nobody;\n"
+       "SELECT datname FROM pg_database WHERE oid IN (SELECT dbid FROM pg_shdepend\n"
+       "  WHERE refobjid = 'seshat_keys'::regrole AND deptype = 'o');"},
       {"group", "CREATE ROLE $1;"},
       {"member", "GRANT $2 TO $1;"},
       {"member off", "REVOKE $2 FROM $1;"},
