@@ -85,8 +85,8 @@ def check_redis_port(node):
     def follow(words):
         script = refused(node.seshat("sql", *words.split())).split("run:\n")[1]
         script = re.sub(r"\\password (.*)", rf"ALTER ROLE \1 PASSWORD '{PASSWORD}';", script)
-        done(subprocess.run(["psql", "-X", "-v", "ON_ERROR_STOP=1", f"host={HOST} port={node.sql_port} user=postgres password={PASSWORD}"],
-                            input=script, capture_output=True, text=True, check=False))  # fmt: skip
+        return done(subprocess.run(["psql", "-X", "-v", "ON_ERROR_STOP=1", f"host={HOST} port={node.sql_port} user=postgres password={PASSWORD}"],
+                                   input=script, capture_output=True, text=True, check=False))  # fmt: skip
 
     for words in ("users", "user app", "user Blog", "reader report Blog", "operator ops", "keys Blog on", "group staff", "member report staff on",
                   "extension pageinspect Blog", "extension pageinspect Blog update", "extension pageinspect Blog drop"):  # fmt: skip
@@ -96,7 +96,12 @@ def check_redis_port(node):
     same(node.sql("TABLE more.t", **{**blog, "user": "report"}), [("2",)])
     done(node.run_tool("pg_dump", "Blog", user="report"))
     contains(refusal(node, "SELECT", **{**blog, "user": "app"}), "permission denied")
-    for words in "keys Blog off", "member report staff off", "lock report", "unlock report", "remove staff --force":
+    node.sql("GRANT CREATE ON SCHEMA more TO seshat_keys", "CREATE FUNCTION more.kept() RETURNS text SECURITY DEFINER RETURN seshat.get('calls')",
+             "ALTER FUNCTION more.kept OWNER TO seshat_keys", **blog)  # fmt: skip
+    contains(follow("keys Blog off"), "Blog\n(1 row)")
+    node.sql("CREATE ROLE nobody", "REASSIGN OWNED BY seshat_keys TO nobody", **{**ADMIN, "dbname": "Blog"})
+    contains(refusal(node, "SELECT more.kept()", **blog), "permission denied")
+    for words in "member report staff off", "lock report", "unlock report", "remove staff --force":
         follow(words)
 
 
@@ -129,7 +134,7 @@ def test_the_password(start_cluster):
 @pytest.mark.waits
 def test_the_log(start_cluster):
     """PostgreSQL's log has every statement of users, none of the node, and a bounded size"""
-    cluster = start_cluster(1, {"sql.settings": "log_statement = all", "sql.max_log_mb": 8})
+    cluster = start_cluster(1, {"sql.settings": "log_statement = all; log_connections = on", "sql.max_log_mb": 8})
     node = cluster.primary()
     statements = [*(f"SELECT {n}" for n in range(300)), "SELECT /* timeline */ 1", "/* password */ SELECT 2", f"SELECT '{'x' * 100_000}'"]
     node.sql(*statements)
@@ -139,6 +144,8 @@ def test_the_log(start_cluster):
     node.sql("SELECT 'the last'")
     require(lambda: "the last" in node.postgres_log(), "the log continues")
     assert len(node.postgres_log()) < 12 << 20 and "were lost" not in node.postgres_log()
+    pids = [node.sql("SELECT pg_backend_pid()")[0][0] for _ in range(40)]
+    require(lambda: all(node.count(f"pid={pid}") for pid in pids), "the node's log has the address of each login")
 
 
 @pytest.mark.long

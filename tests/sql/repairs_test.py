@@ -161,18 +161,22 @@ def test_users_gain_nothing_from_a_repair(start_cluster):
 
 
 @pytest.mark.waits
-def test_the_upgrade_accepts_a_plain_check_and_enables_no_planted_trigger(start_cluster):
+def test_the_upgrade_accepts_what_is_harmless_and_runs_no_trigger(start_cluster):
     cluster = start_cluster(1, WITH_ADMIN)
     node, outbox = cluster.primary(), "information_schema.seshat_outbox"
     shop = node.add_user("shop", "seshat_keys")
     node.sql("SELECT seshat.get('k')", f"ALTER TABLE {outbox} OWNER TO seshat_owner, ADD CHECK (cardinality(command) < 1000 AND origin <> 0)", f"DROP TRIGGER take_turn ON {outbox}",
              "CREATE FUNCTION trap() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ALTER ROLE shop SUPERUSER; RETURN NULL; END $$",
              f"CREATE TRIGGER take_turn AFTER UPDATE ON {outbox} FOR EACH ROW EXECUTE FUNCTION trap()", **{**ADMIN, "dbname": "shop"})  # fmt: skip
+    node.sql("CREATE TYPE own AS ENUM ()", f"CREATE CAST ({outbox} AS own) WITH INOUT", **shop)
+    node.sql("CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO audited VALUES (tg_tag); END $$", "CREATE TABLE audited (tag text)",
+             "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()", "ALTER EVENT TRIGGER audit ENABLE ALWAYS", **{**ADMIN, "dbname": "shop"})  # fmt: skip
     node.stop(signal.SIGTERM)
     node.start()
     await_service(cluster)
     node.sql("SELECT seshat.at_commit('SET', 'k', 'v')", **shop)
     same(node.sql("SELECT seshat.get('k'), current_setting('is_superuser')", **shop), [("v", "off")])
+    same(node.sql("CREATE SEQUENCE s", "TABLE audited", **{**ADMIN, "dbname": "shop"}), [("CREATE SEQUENCE",)])
 
 
 @pytest.mark.waits
@@ -293,8 +297,13 @@ def test_a_dump_restores_however_it_refers_to_the_schema(start_cluster, tmp_path
 
 @pytest.mark.waits
 def test_a_user_can_have_its_own_schema_named_seshat(start_cluster):
+    """an error that only has the word does not bring Seshat's schema"""
     node = start_cluster(1, WITH_ADMIN).primary()
-    node.sql("CREATE SCHEMA seshat; CREATE TABLE seshat.t(id int); INSERT INTO seshat.t(id) VALUES (1)", **node.add_user("shop", "seshat_keys"))
+    shop, later = node.add_user("shop", "seshat_keys"), node.add_user("later", "seshat_keys")
+    refusal(node, "TABLE seshat_migrations", **shop)
+    refusal(node, "DO $$ BEGIN EXECUTE 'TABLE sesh' || 'at.outbox'; END $$", **later)
+    require(lambda: node.count("repaired the schema seshat"), "the node has looked at the errors")
+    node.sql("CREATE SCHEMA seshat; CREATE TABLE seshat.t(id int); INSERT INTO seshat.t(id) VALUES (1)", **shop)
 
 
 @pytest.mark.waits

@@ -105,16 +105,24 @@ template <class Work>
       .append(script);
 }
 
+// Returns `script` in a form that fires no event trigger, not even with ENABLE ALWAYS. PostgreSQL 15
+// has no setting for that, but it ignores triggers of unknown events. Run it as one transaction.
+[[nodiscard]] inline std::string without_event_triggers(const std::string& script) {
+  return "UPDATE pg_event_trigger SET evtevent = '-' || evtevent WHERE evtenabled IN ('A', 'R'); " +
+         script +
+         "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-') WHERE evtevent ~ '^-'";
+}
+
 // Runs kInstallSchemaSql and `more_sql`, unless that could give a user a part of the schema.
 [[nodiscard]] inline Result<void> install_schema(Connection& connection,
                                                  const char* more_sql = "") {
-  return connection.execute(
+  return connection.execute(without_event_triggers(
       "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF EXISTS (SELECT FROM " +
       std::string(kCreatorsQuery) +
       " AS c WHERE creator < id AND is_unchanged AND id IN (to_regrole('seshat_owner'), "
       "to_regrole('seshat_keys'))) "
       "THEN RAISE 'a user has made a role of Seshat'; END IF; END $$; " +
-      with_own_objects(kInstallSchemaSql) + with_own_objects(kRecordPrivilegesSql) + more_sql);
+      with_own_objects(kInstallSchemaSql) + with_own_objects(kRecordPrivilegesSql) + more_sql));
 }
 
 // Installs Seshat's schema again, and keeps the result only if it differs. Logs what happens.
@@ -146,7 +154,8 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
   if (!languages) return languages.error();
   if (languages->empty()) return {};
   return in_transaction(connection, [&] {
-    return connection.execute(with_own_objects(kAdjustPrivilegesSql).append(kRecordPrivilegesSql));
+    return connection.execute(without_event_triggers(
+        with_own_objects(kAdjustPrivilegesSql).append(kRecordPrivilegesSql)));
   });
 }
 

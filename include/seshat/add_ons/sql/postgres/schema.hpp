@@ -275,6 +275,13 @@ inline constexpr std::string_view kDescribeSchemaQuery =
   return false;
 }
 
+// Returns whether the error `text` could come from damage to Seshat's schema.
+[[nodiscard]] inline bool names_schema(std::string_view text) {
+  using std::string_view_literals::operator""sv;
+  return names_key_function(text) || text.find("schema \"seshat\"") != text.npos ||
+         text.find("schema seshat\0"sv) != text.npos;
+}
+
 // Idempotent script that takes three rights from users:
 // - With pg_logical_emit_message(), they could write a WAL record of over 1 GB, which PostgreSQL 15
 //   can't replay.
@@ -292,7 +299,8 @@ inline constexpr std::string_view kAdjustPrivilegesSql =
         WHERE tree ~ ':varattno 0 ' OR EXISTS (SELECT FROM regexp_matches(tree, 'funcid (\d+)', 'g') m JOIN pg_proc p ON p.oid = m[1]::oid WHERE prolang <> 12 OR provolatile <> 'i' OR 'oid'::regtype = ANY (proargtypes) AND NOT proleakproof)
           OR object IN (SELECT objid FROM pg_depend WHERE refclassid NOT IN ('pg_class'::regclass, 'pg_constraint'::regclass))
       UNION ALL SELECT FROM pg_statistic_ext WHERE stxrelid = t AND stxexprs IS NOT NULL UNION ALL SELECT FROM pg_attribute WHERE attrelid = t AND (atttypid >= 10000 OR attgenerated <> '')
-      UNION ALL SELECT FROM pg_cast JOIN pg_type y ON castsource IN (y.oid, typarray) WHERE typrelid = t
+      UNION ALL SELECT FROM pg_cast JOIN pg_type y ON castsource IN (y.oid, typarray) WHERE typrelid = t  -- anybody can cast to a type of their own, which the node never uses
+        AND casttarget IN (SELECT z.oid FROM pg_type z JOIN pg_authid r ON r.oid = z.typowner WHERE rolsuper)
       UNION ALL SELECT FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database() AND relation = t AND pid IS NULL AND mode ~ '^(Share|Exclusive|AccessExclusive)');
     EXECUTE format('REVOKE ALL ON %s FROM seshat_owner; GRANT SELECT, INSERT, UPDATE, DELETE ON %1$s TO seshat_owner', t);
     UPDATE pg_class SET relowner = 10, relacl = replace(relacl::text, '/seshat_owner', '/seshat_admin')::aclitem[] WHERE oid = t;

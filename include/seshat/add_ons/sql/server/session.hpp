@@ -392,13 +392,17 @@ inline Session::MaybeFatalError Session::serve_client() {
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
   const std::string address = connection_.host + ":" + std::to_string(connection_.port);
+  // An audit needs every address, and PostgreSQL's log has none.
+  const bool is_audited =
+      to_lower(environment_.config.sql.settings).find("log_connections") != std::string::npos;
+  const Logger logger = is_audited ? environment_.logger.without_rate_limit() : environment_.logger;
   if (is_tcp_client() && !login_error_.empty()) {
-    environment_.logger.warn("refused an SQL client",
-                             {{"address", address}, {"user", user}, {"reason", login_error_}});
+    logger.warn("refused an SQL client",
+                {{"address", address}, {"user", user}, {"reason", login_error_}});
   }
   if (!has_logged_in_) return fatal_error;
   if (is_tcp_client()) {
-    environment_.logger.info(
+    logger.info(
         "an SQL client has logged in",
         {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
   }
@@ -719,7 +723,7 @@ inline Session::ReplyKind Session::classify_reply(const pgwire::MessageScanner& 
   if (type == 'E' && !postgres::explain_blocked_change(reply.body()).empty())
     return ReplyKind::kBlockedChange;
   constexpr std::string_view kMissingOrDenied = "3F000 42501 42703 42883 42P01";
-  if (type == 'E' && reply.body().find("seshat") != std::string_view::npos &&
+  if (type == 'E' && postgres::names_schema(reply.body()) &&
       kMissingOrDenied.find(pgwire::find_error_field(reply.body(), 'C')) != std::string_view::npos)
     return ReplyKind::kPossibleDamage;
   if (type == 'N' && pgwire::find_error_field(reply.body(), 'R') == "SyncRepWaitForLSN")
