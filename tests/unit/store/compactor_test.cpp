@@ -248,13 +248,13 @@ TEST_CASE("what only a newer view has kept is freed while an older one stays", "
   rows.disk.set_free_space(1000 * kMb);
   const auto older = rows.open_view();
   rows.write(0, 400, 100'000);
+  REQUIRE(rows.compact_all());
   auto newer = rows.open_view();
   rows.write(0, 400, 0);
   REQUIRE(rows.compact_all());
   newer.reset();
-  CHECK(eventually([&] {
-    return !rows.compactor.run_compaction_round() && rows.estimate().file_bytes() < kMb;
-  }));
+  rows.estimate_and_compact();
+  CHECK(rows.estimate().file_bytes() < kMb);
 }
 
 TEST_CASE("scans do not repeat a compaction that a view has made useless", "[store]") {
@@ -273,11 +273,12 @@ TEST_CASE("scans do not repeat a compaction that a view has made useless", "[sto
   CHECK(rows.compacted_bytes() == compacted_bytes);
 }
 
-TEST_CASE("views that began after a deletion repeat its compaction only once", "[store]") {
+TEST_CASE("a useless compaction is not repeated whenever a view ends, but when all have",
+          "[store]") {
   Rows rows;
   rows.disk.set_free_space(1000 * kMb);
   rows.write(0, 400, 100'000);
-  const auto oldest = rows.open_view();
+  auto oldest = rows.open_view();
   rows.write(0, 400, 0);
   auto newest = rows.open_view();
   REQUIRE(rows.compact_all());
@@ -288,6 +289,9 @@ TEST_CASE("views that began after a deletion repeat its compaction only once", "
   };
   const std::uint64_t compacted_bytes = replace_newest_view();
   CHECK(replace_newest_view() == compacted_bytes);
+  oldest.reset();
+  rows.estimate_and_compact();
+  CHECK(rows.estimate().file_bytes() < kMb);
 }
 
 TEST_CASE("a compaction that could fill the disk does not begin, and says why", "[store]") {

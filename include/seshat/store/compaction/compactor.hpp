@@ -156,9 +156,12 @@ class StoreCompactor {
     // compaction took.
     Clock::time_point cooldown_ends_at;
     DeadBytesEstimate dead_bytes_estimate;
-    // The views that may need the rows that the last full compaction could not free.
+    // The views that were open when the last full compaction began.
     std::vector<EmptiedDatabaseTracker::View> pinning_views;
     DeadBytesEstimate pinned;  // what that compaction could not free
+    // When only some of those views have ended, another try may free nothing. Each such try doubles
+    // this pause.
+    Clock::duration retry_pause{};
     // Whether the memtables were flushed before the last full compaction. If not, that compaction
     // may have freed nothing.
     bool has_flushed_before_compaction = true;
@@ -228,11 +231,7 @@ class StoreCompactor {
     state.full_compaction_plan = make_compaction_picker(*generation).plan_full_compaction();
     state.full_compaction_plan->tolerated_blob_garbage_bytes = tolerated_blob_garbage_bytes;
     state.full_compaction_started_at = Clock::now();
-    // A view can't need rows that died before it began. So newer views count only if more have died.
-    std::erase_if(state.pinning_views, [](const auto& view) { return view.rows.expired(); });
-    if (state.pinning_views.empty() || state.dead_bytes_estimate.dead_bytes >
-                                           state.pinned.dead_bytes + max_dead_bytes(group, false))
-      state.pinning_views = open_views();
+    state.pinning_views = open_views();
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
@@ -249,6 +248,11 @@ class StoreCompactor {
         Clock::now() + 4 * (Clock::now() - group_state.full_compaction_started_at);
     group_state.baseline_skipped_row_count = rocksdb_counter_per_shard(rocksdb::NUMBER_ITER_SKIP);
     update_dead_bytes_estimate(group);
+    const auto [less, more] =
+        std::minmax(group_state.pinned.dead_bytes, group_state.dead_bytes_estimate.dead_bytes);
+    const auto doubled = std::clamp<Clock::duration>(
+        2 * group_state.retry_pause, std::chrono::seconds(10), std::chrono::minutes(10));
+    group_state.retry_pause = less > more / 4 * 3 ? doubled : Clock::duration{};
     group_state.pinned = group_state.dead_bytes_estimate;
     return false;
   }
@@ -364,10 +368,11 @@ class StoreCompactor {
     const GroupCompactionState& group_state = compaction_state_of(group);
     if (group_state.full_compaction_plan) return false;
     const DeadBytesEstimate& estimate = group_state.dead_bytes_estimate;
-    const bool is_pinned = !group_state.pinning_views.empty() &&
-                           std::ranges::none_of(group_state.pinning_views, [](const auto& view) {
-                             return view.rows.expired();
-                           });
+    const auto is_open = [](const auto& view) { return !view.rows.expired(); };
+    const bool is_pinned =
+        std::ranges::any_of(group_state.pinning_views, is_open) &&
+        (std::ranges::all_of(group_state.pinning_views, is_open) ||
+         Clock::now() < group_state.full_compaction_started_at + group_state.retry_pause);
     const DeadBytesEstimate pinned = is_pinned ? group_state.pinned : DeadBytesEstimate{};
     if (estimate.dead_bytes + estimate.unsampled_table_bytes >
         max_dead_bytes(group, is_idle) + pinned.dead_bytes)
