@@ -319,18 +319,5 @@ def test_users_of_the_last_release(start_cluster, has_administrator):
     same(sorted(repairs), sorted({each for each in repairs if "the schema" in each}))  # its tables change their owner, once
 
 
-@pytest.mark.long
-@needs_last_release
-def test_the_password_beside_the_last_release(start_cluster):
-    """a primary of 1.2 brings its old password back only until the next upgrade, and a password that clients normalize keeps working"""
-    cluster = start_cluster(1, starts=False)
-    node = cluster.nodes[0]
-    for program, password in (LAST_RELEASE, "old"), (SESHAT, "new"), (LAST_RELEASE, "old"), (SESHAT, "new"), (LAST_RELEASE, "5 \u00b5m"), (SESHAT, "5 \u00b5m"):
-        node.command = [program, "--config", node.config, f"--cluster.auto_upgrade={str(program != SESHAT).lower()}", "--sql.admin_password", password]
-        node.start()
-        cluster.primary().sql("SELECT", **{**ADMIN, "password": password})
-        node.stop(signal.SIGTERM)
-
-
 if __name__ == "__main__":
     keep_data()

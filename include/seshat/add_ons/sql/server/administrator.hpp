@@ -8,7 +8,6 @@
 #ifndef SESHAT_ADD_ONS_SQL_SERVER_ADMINISTRATOR_HPP
 #define SESHAT_ADD_ONS_SQL_SERVER_ADMINISTRATOR_HPP
 
-#include <algorithm>
 #include <string>
 #include <utility>
 
@@ -49,25 +48,16 @@ class Administrator {
   [[nodiscard]] Result<void> apply_if_new(postgres::Connection& primary) {
     const auto row = primary.query_row(
         R"sql(SELECT system_identifier, (SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'),
-        NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) AND shobj_description(10, 'pg_authid') = 'has applied sql.admin_password',
-        (SELECT r.xmin = d.xmin FROM pg_authid r, pg_database d WHERE rolname = 'postgres' AND datname = 'template0')
+        NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) AND shobj_description(10, 'pg_authid') = 'has applied sql.admin_password'
       FROM pg_control_system(); COMMENT ON ROLE seshat_admin IS 'has applied sql.admin_password')sql",
-        4);
+        3);
     if (!row) return row.error();
     // All nodes take the same salt, so that they recognize a password by its hash.
     hash_ = is_scram_hash(password_) ? password_ : scram_hash(password_, row->at(0));
     const Result<bool> is_new = postgres::record_once(primary, "password " + hash_);
     if (!is_new) return is_new.error();
     const bool has_lost_facts = row->at(2) == "t";  // with the database postgres
-    // Each primary of release 1.2 sets its own password, and changes template0 in the same transaction.
-    const bool was_set_by_1_2 = row->at(3) == "t";
-    if (was_set_by_1_2 && std::ranges::any_of(password_, [](char c) { return (c & 0x80) != 0; })) {
-      logger_.warn(
-          "postgres keeps its password from release 1.2, because sql.admin_password has characters "
-          "beyond ASCII. To change it, use \\password");
-      return {};
-    }
-    if (!was_set_by_1_2 && (!*is_new || has_lost_facts)) {
+    if (!*is_new || has_lost_facts) {
       if (row->at(1) != hash_)
         logger_.warn(
             "the password of postgres was changed after sql.admin_password, and stays. To set it "
