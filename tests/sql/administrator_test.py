@@ -5,6 +5,7 @@ import re
 import subprocess
 import threading
 
+import psycopg2
 import pytest
 from backups import done, refused, seshat
 
@@ -98,7 +99,10 @@ def check_redis_port(node):
     contains(refusal(node, "SELECT", **{**blog, "user": "app"}), "permission denied")
     node.sql("GRANT CREATE ON SCHEMA more TO seshat_keys", "CREATE FUNCTION more.kept() RETURNS text SECURITY DEFINER RETURN seshat.get('calls')",
              "ALTER FUNCTION more.kept OWNER TO seshat_keys", **blog)  # fmt: skip
-    contains(follow("keys Blog off"), "Blog\n(1 row)")
+    with contextlib.closing(node.connect(**blog, options="-c role=seshat_keys")) as session:
+        contains(follow("keys Blog off"), "Blog\n(1 row)")
+        with pytest.raises(psycopg2.OperationalError):
+            session.cursor().execute("SELECT seshat.get('calls')")
     node.sql("CREATE ROLE nobody", "REASSIGN OWNED BY seshat_keys TO nobody", **{**ADMIN, "dbname": "Blog"})
     contains(refusal(node, "SELECT more.kept()", **blog), "permission denied")
     for words in "member report staff off", "lock report", "unlock report", "remove staff --force":

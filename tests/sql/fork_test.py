@@ -71,7 +71,7 @@ def test_a_copy_does_not_disturb_the_archive_of_its_original(start_cluster):
 @pytest.mark.parametrize("how", ["restore", "fork", "recover"])
 def test_a_copy_leaves_the_outside_alone(start_cluster, how):
     """a copy opens with many subscriptions and a prepared transaction, and runs no subscription or job until the administrator says so"""
-    settings = {**WITH_ADMIN, "sql.settings": "shared_preload_libraries = pg_cron; max_logical_replication_workers = 2; max_prepared_transactions = 1"}
+    settings = {**WITH_ADMIN, "sql.settings": "shared_preload_libraries = pg_cron; max_logical_replication_workers = 2; max_prepared_transactions = 2"}
     settings["sql.settings"] += "; cron.database_name = app"
     original, staging = start_cluster(3 if how == "recover" else 1, settings), start_cluster(1, settings, starts=False)
     app = {**ADMIN, "dbname": "app"}
@@ -84,6 +84,7 @@ def test_a_copy_leaves_the_outside_alone(start_cluster, how):
              *(f"ALTER SUBSCRIPTION s{n} ENABLE" for n in range(11)),
              "DELETE FROM pg_shdepend WHERE classid = 'pg_extension'::regclass",  # as if release 1.2 had installed it
              "BEGIN", "CREATE TABLE t ()", "PREPARE TRANSACTION 'open'", **app)  # fmt: skip
+    node.sql("CREATE DATABASE old OWNER seshat_local", "BEGIN", "ALTER DATABASE old RENAME TO older", "PREPARE TRANSACTION 'rename'", **app)
     require(lambda: "apply worker" in node.postgres_log(), "the subscription runs")
     done(node.seshat("backup", backup))
     for each in original.nodes:

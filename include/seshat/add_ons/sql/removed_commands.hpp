@@ -40,9 +40,12 @@ inline constexpr std::string_view kUseSqlAdvice =
       {"keys", "GRANT seshat_keys TO $1;"},
       {"keys off",
        "REVOKE seshat_keys FROM $1;\n"
-       "-- A user keeps the keys through a function or view that it has given to seshat_keys.\n"
-       "-- So run the following in each database that the query lists, after CREATE ROLE nobody:\n"
-       "-- REASSIGN OWNED BY seshat_keys TO nobody;\n"
+       "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE pg_has_role(usesysid, "
+       "$q$$1$q$::regrole, 'MEMBER') AND usesysid NOT IN (SELECT oid FROM pg_roles WHERE "
+       "rolsuper);\n"
+       "/* A user keeps the keys through a function or view that it has given to seshat_keys.\n"
+       "   So CREATE ROLE nobody, and in each database that the next query lists,\n"
+       "   run REASSIGN OWNED BY seshat_keys TO nobody. */\n"
        "SELECT datname FROM pg_database WHERE oid IN (SELECT dbid FROM pg_shdepend\n"
        "  WHERE refobjid = 'seshat_keys'::regrole AND deptype = 'o');"},
       {"group", "CREATE ROLE $1;"},

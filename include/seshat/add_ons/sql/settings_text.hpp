@@ -130,6 +130,16 @@ inline constexpr auto kUnsupportedSettingPrefixes =
   return settings;
 }
 
+// Returns whether the text of sql.settings turns log_connections on.
+[[nodiscard]] inline bool logs_connections(std::string_view text) {
+  const Result<SqlSettings> settings = parse_sql_settings(text);
+  std::string last_value;
+  for (const auto& [name, value] : settings ? *settings : SqlSettings{}) {
+    if (name == "log_connections") last_value = to_lower(value);
+  }
+  return !last_value.empty() && std::ranges::count(split("off false no 0", " "), last_value) == 0;
+}
+
 }  // namespace seshat::config
 
 #endif  // SESHAT_ADD_ONS_SQL_SETTINGS_TEXT_HPP

@@ -106,9 +106,11 @@ template <class Work>
 }
 
 // Returns `script` in a form that fires no event trigger, not even with ENABLE ALWAYS. PostgreSQL 15
-// has no setting for that, but it ignores triggers of unknown events. Run it as one transaction.
+// has no setting for that, but it ignores triggers of unknown events. A trigger that somebody is
+// changing stays as it is. Run the result as one transaction.
 [[nodiscard]] inline std::string without_event_triggers(const std::string& script) {
-  return "UPDATE pg_event_trigger SET evtevent = '-' || evtevent WHERE evtenabled IN ('A', 'R'); " +
+  return "UPDATE pg_event_trigger SET evtevent = '-' || evtevent WHERE oid IN (SELECT oid FROM "
+         "pg_event_trigger WHERE evtenabled IN ('A', 'R') FOR UPDATE SKIP LOCKED); " +
          script +
          "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-') WHERE evtevent ~ '^-'";
 }

@@ -262,7 +262,8 @@ inline Result<void> DatabaseRestorer::replay_wal() {
     replay_result = run_single_user_sql(
         std::string(database),
         "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
-        "pg_database WHERE datdba <> 10 AND datallowconn) TO " +
+        "pg_database WHERE datdba <> 10 AND " +
+            std::string(kCanBeOpenedSql) + ") TO " +
             quote_sql(home_.path_for_subprocess("databases")),
         answer_restore_command);
     if (replay_result ||

@@ -41,6 +41,10 @@ inline constexpr std::string_view kCreatorsQuery =
     R"sql((SELECT member AS creator, roleid AS id, to_jsonb(m) ->> 'inherit_option' = 'false' AS is_unchanged
   FROM pg_auth_members m WHERE admin_option AND grantor = 10 AND to_jsonb(m) ->> 'set_option' = 'false'))sql";
 
+// Condition for a row of pg_database: a login would not wait, as it does for a prepared rename.
+inline constexpr std::string_view kCanBeOpenedSql =
+    R"sql(datallowconn AND oid NOT IN (SELECT objid FROM pg_locks WHERE classid = 'pg_database'::regclass AND mode = 'AccessExclusiveLock'))sql";
+
 // Subquery for the oids of the members of plpgsql that PostgreSQL has not put there. Only the
 // owner of plpgsql can add members.
 inline constexpr std::string_view kOwnObjectsQuery =

@@ -42,6 +42,7 @@
 #include "seshat/add_ons/sql/server/status.hpp"
 #include "seshat/add_ons/sql/server/tls_pipe.hpp"
 #include "seshat/add_ons/sql/server/tunnels.hpp"
+#include "seshat/add_ons/sql/settings_text.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/log.hpp"
 #include "seshat/base/result.hpp"
@@ -392,19 +393,18 @@ inline Session::MaybeFatalError Session::serve_client() {
   if (!fatal_error) fatal_error = log_in();
   if (fatal_error) login_error_ = fatal_error->text;
   const std::string address = connection_.host + ":" + std::to_string(connection_.port);
-  // An audit needs every address, and PostgreSQL's log has none.
-  const bool is_audited =
-      to_lower(environment_.config.sql.settings).find("log_connections") != std::string::npos;
-  const Logger logger = is_audited ? environment_.logger.without_rate_limit() : environment_.logger;
   if (is_tcp_client() && !login_error_.empty()) {
-    logger.warn("refused an SQL client",
-                {{"address", address}, {"user", user}, {"reason", login_error_}});
+    environment_.logger.warn("refused an SQL client",
+                             {{"address", address}, {"user", user}, {"reason", login_error_}});
   }
   if (!has_logged_in_) return fatal_error;
   if (is_tcp_client()) {
-    logger.info(
-        "an SQL client has logged in",
-        {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
+    // An audit needs every address, and PostgreSQL's log has none.
+    const bool is_audited = config::logs_connections(environment_.config.sql.settings);
+    (is_audited ? environment_.logger.without_rate_limit() : environment_.logger)
+        .info(
+            "an SQL client has logged in",
+            {{"address", address}, {"user", user}, {"database", database}, {"pid", backend_pid_}});
   }
   set_disconnect_deadline(0);
   if (!uses_redis_pseudo_database_) return relay_until_closed();

@@ -40,7 +40,10 @@ class Upkeep {
     if (!connection_) return Error{last_error_};
     Result<void> result = postgres::adjust_template0(home_, *connection_);
     if (result && home_.contains(postgres::kCopyMarkerFile)) result = isolate_copy();
-    const auto rows = result ? connection_->query(kDatabasesQuery) : result.error();
+    const auto rows =
+        result ? connection_->query(
+                     "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')")
+               : result.error();
     if (!rows) return rows.error();
     std::set<std::uint64_t> oids;
     for (const auto& row : *rows) oids.insert(postgres::parse_uint_or_zero(row.at(0)));
@@ -79,9 +82,6 @@ class Upkeep {
   [[nodiscard]] bool needs_restart() const { return needs_restart_; }
 
  private:
-  static constexpr const char* kDatabasesQuery =
-      "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')";
-
   // Disables the subscriptions and the jobs of pg_cron in a new copy of a database. A subscription
   // would take changes from the original's slot, and a job would repeat the original's work. Until
   // now, the settings have kept both from running.
@@ -110,9 +110,10 @@ class Upkeep {
     return needs_restart_ ? Error{"it restarts once, to allow subscriptions and jobs again"}
                           : result;
   }
-  // This start may lack the settings of pg_cron, so it looks into all databases.
+  // This start may lack the settings of pg_cron, so it looks into all databases that are open.
   [[nodiscard]] Result<void> disable_cron_jobs() {
-    const auto rows = connection_->query(kDatabasesQuery);
+    const auto rows = connection_->query("SELECT oid FROM pg_database WHERE " +
+                                         std::string(postgres::kCanBeOpenedSql));
     if (!rows) return rows.error();
     for (const postgres::Connection::Row& row : *rows) {
       const auto database = postgres::open_database_by_oid(home_, *connection_,
