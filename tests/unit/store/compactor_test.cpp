@@ -257,6 +257,20 @@ TEST_CASE("what only a newer view has kept is freed while an older one stays", "
   CHECK(rows.estimate().file_bytes() < kMb);
 }
 
+TEST_CASE("rows that die during a compaction do not count as kept by a view", "[store]") {
+  Rows rows;
+  rows.disk.set_free_space(1000 * kMb);
+  const auto view = rows.open_view();
+  rows.write(0, 400, 100'000);
+  bool is_done = false;
+  rows.compactor.compact_all([&](const Result<void>&) { is_done = true; });
+  REQUIRE(rows.compactor.run_compaction_round());
+  rows.write(0, 400, 0);
+  while (!is_done) rows.compactor.run_compaction_round();
+  rows.estimate_and_compact();
+  CHECK(rows.estimate().file_bytes() < kMb);
+}
+
 TEST_CASE("scans do not repeat a compaction that a view has made useless", "[store]") {
   Rows rows;
   rows.write(0, 20'000, 1500);

@@ -158,6 +158,7 @@ class StoreCompactor {
     DeadBytesEstimate dead_bytes_estimate;
     // The views that were open when the last full compaction began.
     std::vector<EmptiedDatabaseTracker::View> pinning_views;
+    std::uint64_t dead_bytes_at_start = 0;
     DeadBytesEstimate pinned;  // what that compaction could not free
     // When only some of those views have ended, another try may free nothing. Each such try doubles
     // this pause.
@@ -232,6 +233,8 @@ class StoreCompactor {
     state.full_compaction_plan->tolerated_blob_garbage_bytes = tolerated_blob_garbage_bytes;
     state.full_compaction_started_at = Clock::now();
     state.pinning_views = open_views();
+    update_dead_bytes_estimate(group);
+    state.dead_bytes_at_start = state.dead_bytes_estimate.dead_bytes;
   }
   // Runs the next step of the group's full compaction. If no step is left, ends the compaction and
   // returns false.
@@ -254,6 +257,9 @@ class StoreCompactor {
         2 * group_state.retry_pause, std::chrono::seconds(10), std::chrono::minutes(10));
     group_state.retry_pause = less > more / 4 * 3 ? doubled : Clock::duration{};
     group_state.pinned = group_state.dead_bytes_estimate;
+    // The compaction has not tried to free the rows that died while it ran.
+    group_state.pinned.dead_bytes =
+        std::min(group_state.pinned.dead_bytes, group_state.dead_bytes_at_start);
     return false;
   }
 
