@@ -137,7 +137,8 @@ inline constexpr auto kUnsupportedSettingPrefixes =
   for (const auto& [name, value] : settings ? *settings : SqlSettings{}) {
     if (name == "log_connections") last_value = to_lower(value);
   }
-  return !last_value.empty() && std::ranges::count(split("off false no 0", " "), last_value) == 0;
+  return !last_value.empty() &&
+         std::ranges::count(split("of off f fa fal fals false n no 0", " "), last_value) == 0;
 }
 
 }  // namespace seshat::config

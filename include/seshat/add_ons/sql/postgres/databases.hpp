@@ -115,16 +115,14 @@ template <class Work>
          "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-') WHERE evtevent ~ '^-'";
 }
 
-// Runs kInstallSchemaSql and `more_sql`, unless that could give a user a part of the schema.
-[[nodiscard]] inline Result<void> install_schema(Connection& connection,
-                                                 const char* more_sql = "") {
-  return connection.execute(without_event_triggers(
-      "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF EXISTS (SELECT FROM " +
-      std::string(kCreatorsQuery) +
-      " AS c WHERE creator < id AND is_unchanged AND id IN (to_regrole('seshat_owner'), "
-      "to_regrole('seshat_keys'))) "
-      "THEN RAISE 'a user has made a role of Seshat'; END IF; END $$; " +
-      with_own_objects(kInstallSchemaSql) + with_own_objects(kRecordPrivilegesSql) + more_sql));
+// Returns kInstallSchemaSql, after a check that it would give no user a part of the schema.
+[[nodiscard]] inline std::string install_schema_sql() {
+  return "CREATE EXTENSION IF NOT EXISTS plpgsql; DO $$ BEGIN IF EXISTS (SELECT FROM " +
+         std::string(kCreatorsQuery) +
+         " AS c WHERE creator < id AND is_unchanged AND id IN (to_regrole('seshat_owner'), "
+         "to_regrole('seshat_keys'))) "
+         "THEN RAISE 'a user has made a role of Seshat'; END IF; END $$; " +
+         with_own_objects(kInstallSchemaSql) + with_own_objects(kRecordPrivilegesSql);
 }
 
 // Installs Seshat's schema again, and keeps the result only if it differs. Logs what happens.
@@ -138,7 +136,7 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
   };
   const Result<void> repaired = in_transaction(connection, [&] {
     Result<void> result = describe(before);
-    if (result) result = install_schema(connection);
+    if (result) result = connection.execute(without_event_triggers(install_schema_sql()));
     if (result) result = describe(after);
     return result && before == after ? connection.execute("ROLLBACK AND CHAIN") : result;
   });
@@ -193,7 +191,8 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
     const auto primary = connect(UnixSocketPort::kPrimary);
     if (!primary) return primary.error();
     // Release 1.2 drops a schema whose sequence is unused. The script fails if another session is faster.
-    Result<void> created = install_schema(**primary, "SELECT nextval('seshat.outbox_ids')");
+    Result<void> created =
+        (*primary)->execute(install_schema_sql() + "SELECT nextval('seshat.outbox_ids')");
     if (exists = has_schema(**primary); exists && !*exists) return created;
     for (int i = 0; i < 150 && (exists = has_schema(**local)) && !*exists; ++i)
       std::this_thread::sleep_for(std::chrono::milliseconds(20));
