@@ -4,30 +4,39 @@
 //   std::string bytes = encode(message);
 //   std::optional<raft::Message> same = decode<raft::Message>(bytes);
 //
-//   an integer, bool or enum  8 bytes, the lowest first
-//   a string, list, set, map  its length, then its content
-//   a shared_ptr or optional  0, or 1 and the value
-//   a variant                 the number of its alternative, then the value
-//   a struct                  its fields, in the order of fields()
+//   an integer, bool or enum      8 bytes, the lowest first
+//   a float or double             the 8 bytes of a double (IEEE 754)
+//   a string, list, array, set or map
+//                                 its length, then its content; an unordered one is sorted by its bytes
+//   an optional or smart pointer  0, or 1 and the value
+//   a variant                     the number of its alternative, then the value
+//   a pair, tuple or struct       its fields, in the order of fields()
 //
 // In a file or a stream, each value is wrapped in a record:
 //
 //   size of the body (8 bytes) │ CRC-32C of the size and the body (4 bytes) │ body
 //
-// Guarantees: decode() accepts any bytes. It never throws, and believes no length.
+// Guarantees: decode() accepts any bytes. It never throws, and believes no length. Equal values have
+//             equal bytes.
+// Limits:     a value may have 5,000 levels of structs, containers and pointers. encode() throws for more.
 // Threads:    any.
 #ifndef SESHAT_SERVICE_CODEC_HPP
 #define SESHAT_SERVICE_CODEC_HPP
 
+#include <algorithm>
+#include <bit>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <stdexcept>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <type_traits>
 #include <utility>
 #include <variant>
+#include <vector>
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/crc.hpp"
@@ -35,8 +44,9 @@
 
 namespace seshat::service {
 
-// Returns `value` as bytes. It may consist of the types above, and of those of raft.hpp. A struct of
-// your own needs this member:
+// Returns `value` as bytes. It may consist of the types above, and of those that Raft stores and sends.
+// A string_view or a literal becomes a string. A struct of your own needs a default constructor, and
+// this member:
 //
 //   static void fields(auto& self, auto& io) { io(self.name, self.owner); }
 template <class Value>
@@ -93,6 +103,22 @@ inline constexpr bool kIs = false;
 template <template <class...> class Template, class... Arguments>
 inline constexpr bool kIs<Template<Arguments...>, Template> = true;
 
+template <class Value>
+inline constexpr bool kIsPointer = kIs<Value, std::shared_ptr> || kIs<Value, std::unique_ptr>;
+template <class Value>
+inline constexpr bool kIsFloat = std::is_same_v<Value, float> || std::is_same_v<Value, double>;
+template <class Value>
+inline constexpr bool kIsText =
+    std::is_same_v<Value, std::string> || std::is_same_v<Value, std::string_view> ||
+    std::is_same_v<std::decay_t<const Value>, const char*>;
+// A struct with fields() is no list, even if it has begin().
+template <class Value, class Io>
+inline constexpr bool kHasFields = requires(Value value, Io io) { Value::fields(value, io); };
+template <class Value, class Io>
+inline constexpr bool kIsList = requires(Value value) { value.begin(); } && !kHasFields<Value, Io>;
+
+inline constexpr int kMaxDepth = 5000;
+
 // Passes the fields of `v` to a Writer or a Reader. One list serves both, so they can't disagree.
 template <class Struct>
 void fields(Struct& v, auto& io) {
@@ -101,6 +127,10 @@ void fields(Struct& v, auto& io) {
     io(v.value);
   } else if constexpr (kIs<Type, std::pair>) {
     io(v.first, v.second);
+  } else if constexpr (kIs<Type, std::tuple>) {
+    std::apply(io, v);
+  } else if constexpr (std::is_same_v<Type, raft::Position>) {
+    io(v.term, v.index);
   } else if constexpr (std::is_same_v<Type, raft::Configuration>) {
     io(v.voters, v.outgoing, v.learners);
   } else if constexpr (std::is_same_v<Type, raft::Entry>) {
@@ -129,6 +159,10 @@ void fields(Struct& v, auto& io) {
     static_assert(
         requires { Type::fields(v, io); },
         "this type can't be encoded: see the table at the top of service/codec.hpp");
+    static_assert(
+        !requires(Type list) { list.insert(list.end(), *list.begin()); },
+        "this is a list and has fields(), which release 1.2 ignored: remove fields(), or make the "
+        "list a field");
     Type::fields(v, io);
   }
 }
@@ -157,55 +191,95 @@ struct Writer {
 
   template <class Value>
   void write(const Value& value) {
+    if (++depth > kMaxDepth) throw std::length_error("a value is too deep for service::encode()");
+    write_content(value);
+    --depth;
+  }
+  template <class Value>
+  void write_content(const Value& value) {
     if constexpr (std::is_integral_v<Value> || std::is_enum_v<Value>) {
       append_little_endian(out, static_cast<std::uint64_t>(value), 8);
-    } else if constexpr (std::is_same_v<Value, std::string>) {
-      write(value.size());
+    } else if constexpr (kIsFloat<Value>) {
+      write(std::bit_cast<std::uint64_t>(static_cast<double>(value)));
+    } else if constexpr (kIsText<Value>) {
+      write(std::string_view(value).size());
       out += value;
-    } else if constexpr (kIs<Value, std::shared_ptr> || kIs<Value, std::optional>) {
+    } else if constexpr (kIsPointer<Value> || kIs<Value, std::optional>) {
       write(static_cast<bool>(value));
       if (value) write(*value);
     } else if constexpr (kIs<Value, std::variant>) {
       write(value.index());
       std::visit(*this, value);
-    } else if constexpr (requires { value.begin(); }) {
+    } else if constexpr (kIsList<Value, Writer>) {
       write(value.size());
-      for (const auto& element : value) write(element);
+      write_elements(value);
     } else {
-      fields(value, *this);
+      codec_detail::fields(value, *this);
+    }
+  }
+  template <class List>
+  void write_elements(const List& list) {
+    if constexpr (requires { typename List::hasher; }) {
+      std::vector<std::string> elements;
+      for (const auto& element : list) {
+        Writer writer{{}, depth};
+        writer(element);
+        elements.push_back(std::move(writer.out));
+      }
+      std::ranges::sort(elements);
+      for (const std::string& element : elements) out += element;
+    } else {
+      for (const auto& element : list) write(element);
     }
   }
 
   std::string out;
+  int depth = 0;
 };
 
-// After the first error, `ok` is false, and all further values are empty.
+// After the first error, `ok` is false, and no further bytes are read.
 struct Reader {
   void operator()(auto&... values) { (read(values), ...); }
 
   template <class Value>
   void read(Value& value) {
+    ok = ++depth <= kMaxDepth && ok;
+    if (ok) read_content(value);
+    --depth;
+  }
+  template <class Value>
+  void read_content(Value& value) {
     if constexpr (std::is_integral_v<Value> || std::is_enum_v<Value>) {
       const std::uint64_t number = read_little_endian(take(8));
       value = static_cast<Value>(number);
       ok = ok && static_cast<std::uint64_t>(value) == number;
-    } else if constexpr (std::is_same_v<Value, std::string>) {
+    } else if constexpr (kIsFloat<Value>) {
+      value = static_cast<Value>(std::bit_cast<double>(next<std::uint64_t>()));
+    } else if constexpr (kIsText<Value>) {
+      static_assert(std::is_same_v<Value, std::string>, "decode text as a std::string");
       value = take(next<std::size_t>());
-    } else if constexpr (kIs<Value, std::shared_ptr>) {
+    } else if constexpr (kIsPointer<Value>) {
       using Element = std::remove_const_t<typename Value::element_type>;
-      value = next<bool>() ? std::make_shared<Element>(next<Element>()) : nullptr;
+      if constexpr (kIs<Value, std::shared_ptr>) {
+        value = next<bool>() ? std::make_shared<Element>(next<Element>()) : nullptr;
+      } else {
+        value = next<bool>() ? std::make_unique<Element>(next<Element>()) : nullptr;
+      }
     } else if constexpr (kIs<Value, std::optional>) {
       value.reset();
       if (next<bool>()) read(value.emplace());
     } else if constexpr (kIs<Value, std::variant>) {
       read_alternative<0>(value, next<std::size_t>());
+    } else if constexpr (!kIsList<Value, Reader>) {
+      codec_detail::fields(value, *this);
+      ok = ok && codec_detail::is_valid(value);
+    } else if constexpr (requires { std::tuple_size<Value>::value; }) {
+      ok = next<std::size_t>() == value.size() && ok;
+      for (auto& element : value) read(element);
     } else if constexpr (requires { typename Value::mapped_type; }) {
       read_list<std::pair<typename Value::key_type, typename Value::mapped_type>>(value);
-    } else if constexpr (requires { value.begin(); }) {
-      read_list<typename Value::value_type>(value);
     } else {
-      fields(value, *this);
-      ok = ok && codec_detail::is_valid(value);
+      read_list<typename Value::value_type>(value);
     }
   }
   template <class Element>
@@ -238,6 +312,7 @@ struct Reader {
 
   std::string_view in;
   bool ok = true;
+  int depth = 0;
 };
 
 }  // namespace codec_detail
