@@ -27,7 +27,7 @@ using Members = std::map<MemberId, std::string>;  // each with its address, "hos
 // Your data. Each member has a copy, which must be empty at the start: it is rebuilt from the disk.
 //
 // These functions, and the queries of read(), run one at a time, so they need no lock. They may be
-// slow. An exception ends the process: from apply(), on every member and at each restart.
+// slow, but a leader that is stuck for 5 s hands over to a follower that is not. An exception ends the process: from apply(), on every member and at each restart.
 class StateMachine {
  public:
   virtual ~StateMachine() = default;
@@ -103,13 +103,14 @@ class Transport {
     std::function<void(MemberId from, std::string_view packet)> on_packet;
     // Says why a member can't be reached. It only makes a failover faster, and informs the operator.
     std::function<void(MemberId member, const std::string& reason)> on_unreachable;
+    std::function<void(const std::string& line)> log = {};  // may also run inside start()
   };
 
   virtual ~Transport() = default;
   // Begins to receive. This is the first call, and comes before the loop runs.
   virtual Result<void> start(Events events) = 0;
-  // Sends a packet of 1 to kMaxPacketBytes bytes. `address` is empty in a reply to a member that this
-  // one does not know yet. That reply must still arrive.
+  // Sends a packet of 1 to kMaxPacketBytes bytes. `address` is empty in a reply to a process that this
+  // member does not know, or refuses. That reply must arrive where the last packet of `to` came from.
   virtual void send(MemberId to, const std::string& address, std::string_view packet) = 0;
 };
 

@@ -9,7 +9,8 @@
 //
 // A connection carries records (codec.hpp) in both directions. The first is a hello with the sender's
 // group and id, so that a wrong address does no harm. An empty record each second is a keepalive.
-// The next send() after a break dials again.
+// The next send() after a break dials again. Packets go to the member's address if it answers there.
+// So a second process with its id can't take them away. Child programs inherit no socket.
 //
 // Bounds:  kMaxConnections, each with one packet of input and kMaxQueuedBytes of output. Further
 //          packets are lost.
@@ -18,20 +19,26 @@
 #ifndef SESHAT_SERVICE_TCP_TRANSPORT_HPP
 #define SESHAT_SERVICE_TCP_TRANSPORT_HPP
 
+#include <fcntl.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
 #include <algorithm>
 #include <array>
-#include <asio/connect.hpp>
 #include <asio/io_context.hpp>
 #include <asio/ip/tcp.hpp>
 #include <asio/steady_timer.hpp>
+#include <cerrno>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -60,7 +67,7 @@ class TcpTransport final : public Transport {
   using Tcp = asio::ip::tcp;
   static constexpr std::string_view kProtocol = "seshat service 1";
   static constexpr std::size_t kMaxHelloBytes = 64;
-  static constexpr std::size_t kMaxConnections = 64;
+  static constexpr std::size_t kMaxConnections = 128;
   static constexpr std::size_t kMaxQueuedBytes = 4 << 20;
   static constexpr int kMaxSilentSeconds = 5;
 
@@ -76,7 +83,9 @@ class TcpTransport final : public Transport {
     Tcp::socket socket;
     State state = State::kGreeting;
     MemberId peer = 0;  // 0 until an accepted connection has said hello
+    bool is_dialled = false;
     int silent_seconds = 0;
+    std::uint64_t last_packet_number = 0;  // higher: its hello or its last packet came later
     std::array<char, 64 << 10> read_buffer{};
     std::string input;    // an incomplete record
     std::string writing;  // empty unless a write is in progress
@@ -100,9 +109,11 @@ class TcpTransport final : public Transport {
   [[nodiscard]] std::string hello_of(MemberId member) const {
     return std::string(kProtocol) + encode(std::pair(group_id_, member));
   }
-  [[nodiscard]] ConnectionPtr find(MemberId peer) const;
-  [[nodiscard]] ConnectionPtr dial(MemberId peer, const HostPort& address);
-  void connect(const ConnectionPtr& connection, const Name& name);
+  [[nodiscard]] asio::error_code open_socket(auto& socket, const Tcp& protocol);
+  [[nodiscard]] asio::error_code accept_socket(Tcp::socket& socket);
+  [[nodiscard]] ConnectionPtr find(MemberId peer, bool prefers_dialled) const;
+  void dial(MemberId peer, const HostPort& address);
+  void connect(const ConnectionPtr& connection, std::vector<Tcp::endpoint> endpoints);
   void accept();
   void greet(const ConnectionPtr& connection);
   void read(const ConnectionPtr& connection);
@@ -124,7 +135,9 @@ class TcpTransport final : public Transport {
   Tcp::acceptor acceptor_{io_};
   bool is_accepting_ = false;
   asio::steady_timer timer_{io_};
-  std::vector<ConnectionPtr> connections_;                   // oldest first
+  std::vector<ConnectionPtr> connections_;  // oldest first
+  std::set<MemberId> dialled_in_this_second_;
+  std::uint64_t packet_count_ = 0;
   std::shared_ptr<int> lifetime_ = std::make_shared<int>();  // handlers may outlive this object
 };
 
@@ -132,42 +145,103 @@ class TcpTransport final : public Transport {
 // Bodies
 // =================================================================================================
 
+// asio can't set close-on-exec. Setting it later would miss a child that another thread starts in between.
+#ifdef SOCK_CLOEXEC
+namespace tcp_detail {
+inline asio::error_code adopt(auto& socket, const asio::ip::tcp& protocol, int descriptor) {
+  if (descriptor < 0) return {errno, asio::system_category()};
+  asio::error_code error;
+  socket.assign(protocol, descriptor, error);
+  if (error) ::close(descriptor);
+  return error;
+}
+}  // namespace tcp_detail
+
+asio::error_code TcpTransport::open_socket(auto& socket, const Tcp& protocol) {
+  return tcp_detail::adopt(socket, protocol,
+                           ::socket(protocol.family(), SOCK_STREAM | SOCK_CLOEXEC, 0));
+}
+
+inline asio::error_code TcpTransport::accept_socket(Tcp::socket& socket) {
+  const Tcp protocol = acceptor_.local_endpoint().protocol();
+  return tcp_detail::adopt(socket, protocol,
+                           ::accept4(acceptor_.native_handle(), nullptr, nullptr, SOCK_CLOEXEC));
+}
+#else  // macOS has no better way
+asio::error_code TcpTransport::open_socket(auto& socket, const Tcp& protocol) {
+  asio::error_code error;
+  socket.open(protocol, error);
+  if (!error) ::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
+  return error;
+}
+
+inline asio::error_code TcpTransport::accept_socket(Tcp::socket& socket) {
+  asio::error_code error;
+  acceptor_.accept(socket, error);
+  if (!error) ::fcntl(socket.native_handle(), F_SETFD, FD_CLOEXEC);
+  return error;
+}
+#endif
+
 inline Result<void> TcpTransport::start(Events events) {
   events_ = std::move(events);
   const std::optional<HostPort> address = split_host_port(address_);
   if (!address) return Error{"can't listen at \"" + address_ + "\": write it as host:port"};
+  const std::string port = std::to_string(address->port);
+  Tcp::endpoint endpoint;
   try {
-    acceptor_ = Tcp::acceptor(io_, resolver_
-                                       .resolve(address->host, std::to_string(address->port),
-                                                Tcp::resolver::numeric_service)
-                                       .begin()
-                                       ->endpoint());
+    endpoint = *resolver_.resolve(address->host, port, Tcp::resolver::numeric_service).begin();
+    if (const asio::error_code error = open_socket(acceptor_, endpoint.protocol()))
+      throw asio::system_error(error);
+    acceptor_.set_option(Tcp::acceptor::reuse_address(true));
+    acceptor_.bind(endpoint);
+    acceptor_.listen();
+    acceptor_.non_blocking(true);
   } catch (const asio::system_error& error) {
     return Error{"can't listen at " + address_ + ": " + error.code().message()};
   }
+  // Debian and Ubuntu map a machine's own name to 127.0.1.1.
+  if (endpoint.address().is_loopback() && !is_loopback_host(address->host) && events_.log)
+    events_.log("WARNING: other machines can't reach this member, because its name " +
+                address->host + " leads to " + endpoint.address().to_string() +
+                " here. Correct /etc/hosts, or set Options::address to 0.0.0.0:" + port);
   each_second();
   return {};
 }
 
+// While the address does not answer, packets take a connection that the peer has dialled. Its name may
+// still lead to its last IP address.
 inline void TcpTransport::send(MemberId to, const std::string& address, std::string_view packet) {
-  if (const ConnectionPtr connection = find(to)) return enqueue(connection, packet);
-  if (const auto host_port = split_host_port(address)) enqueue(dial(to, *host_port), packet);
+  const auto is_dialled = [to](const ConnectionPtr& connection) {
+    return connection->peer == to && connection->is_dialled;
+  };
+  if (std::ranges::none_of(connections_, is_dialled) && !address.empty() &&
+      (dialled_in_this_second_.insert(to).second || !find(to, true))) {
+    if (const auto host_port = split_host_port(address)) dial(to, *host_port);
+  }
+  if (const ConnectionPtr connection = find(to, !address.empty())) enqueue(connection, packet);
 }
 
-// Prefers the newest open connection, because the peer may have given up an older one.
-inline TcpTransport::ConnectionPtr TcpTransport::find(MemberId peer) const {
+// Among equals, prefers the connection that has spoken last, because the peer may have given up another.
+inline TcpTransport::ConnectionPtr TcpTransport::find(MemberId peer, bool prefers_dialled) const {
+  const auto rank = [&](const Connection& connection) {
+    return std::tuple(connection.state == State::kOpen,
+                      prefers_dialled && connection.is_dialled && connection.silent_seconds <= 2,
+                      connection.last_packet_number);
+  };
   ConnectionPtr best;
   for (const ConnectionPtr& connection : connections_) {
-    if (connection->peer == peer && (!best || connection->state == State::kOpen)) best = connection;
+    if (connection->peer == peer && (!best || rank(*connection) > rank(*best))) best = connection;
   }
   return best;
 }
 
 // Dials a name's last IP addresses at once, and looks it up for the next time. So a slow or dead name
 // server does not keep members apart.
-inline TcpTransport::ConnectionPtr TcpTransport::dial(MemberId peer, const HostPort& address) {
-  ConnectionPtr connection = connections_.emplace_back(std::make_shared<Connection>(io_));
+inline void TcpTransport::dial(MemberId peer, const HostPort& address) {
+  const ConnectionPtr connection = connections_.emplace_back(std::make_shared<Connection>(io_));
   connection->peer = peer;
+  connection->is_dialled = true;
   connection->state = State::kResolving;
   Name& name = names_[join_host_port(address.host, address.port)];
   const auto on_resolved = [this, connection, &name, alive = std::weak_ptr(lifetime_)](
@@ -178,7 +252,7 @@ inline TcpTransport::ConnectionPtr TcpTransport::dial(MemberId peer, const HostP
     if (!error) name.endpoints.assign(endpoints.begin(), endpoints.end());
     if (connection->state != State::kResolving) return;
     if (error) return close(connection, error.message());
-    connect(connection, name);
+    connect(connection, name.endpoints);
   };
   asio::error_code is_no_ip;
   if (const auto ip = asio::ip::make_address(address.host, is_no_ip); !is_no_ip) {
@@ -187,34 +261,48 @@ inline TcpTransport::ConnectionPtr TcpTransport::dial(MemberId peer, const HostP
     resolver_.async_resolve(address.host, std::to_string(address.port),
                             Tcp::resolver::numeric_service, on_resolved);
   }
-  if (!name.endpoints.empty()) connect(connection, name);
-  return connection;
+  if (!name.endpoints.empty()) connect(connection, name.endpoints);
 }
 
-inline void TcpTransport::connect(const ConnectionPtr& connection, const Name& name) {
+// Tries one endpoint after the other. If open_socket() fails, asio opens a socket, or reports why not.
+inline void TcpTransport::connect(const ConnectionPtr& connection,
+                                  std::vector<Tcp::endpoint> endpoints) {
+  connection->close();
   connection->state = State::kGreeting;
-  asio::async_connect(
-      connection->socket, name.endpoints,
-      on_success(connection, [this, connection](const Tcp::endpoint&) { greet(connection); }));
+  const Tcp::endpoint endpoint = endpoints.front();
+  endpoints.erase(endpoints.begin());
+  (void)open_socket(connection->socket, endpoint.protocol());
+  connection->socket.async_connect(endpoint,
+                                   [this, connection, endpoints](const asio::error_code& error) {
+                                     if (connection->state == State::kClosed)
+                                       return;  // `this` may be gone
+                                     if (!error) return greet(connection);
+                                     if (endpoints.empty())
+                                       return close(connection, error.message());
+                                     connect(connection, endpoints);
+                                   });
 }
 
 inline void TcpTransport::accept() {
   is_accepting_ = true;
-  const auto connection = std::make_shared<Connection>(io_);
-  acceptor_.async_accept(connection->socket, [this, connection, alive = std::weak_ptr(lifetime_)](
-                                                 const asio::error_code& error) {
-    if (alive.expired()) return;
-    is_accepting_ = false;
-    if (error) return;  // each_second() tries again
-    connections_.push_back(connection);
-    greet(connection);
-    if (connections_.size() > kMaxConnections) {
-      const ConnectionPtr oldest_unknown =
-          *std::ranges::find(connections_, MemberId{0}, &Connection::peer);
-      close(oldest_unknown, "too many connections");
-    }
-    accept();
-  });
+  acceptor_.async_wait(
+      Tcp::acceptor::wait_read, [this, alive = std::weak_ptr(lifetime_)](asio::error_code error) {
+        if (alive.expired()) return;
+        is_accepting_ = false;
+        const auto connection = std::make_shared<Connection>(io_);
+        if (!error) error = accept_socket(connection->socket);
+        if (error == asio::error::would_block || error == asio::error::connection_aborted)
+          return accept();
+        if (error) return;  // each_second() tries again
+        connections_.push_back(connection);
+        greet(connection);
+        if (connections_.size() > kMaxConnections) {
+          const ConnectionPtr oldest_unknown =
+              *std::ranges::find(connections_, MemberId{0}, &Connection::peer);
+          close(oldest_unknown, "too many connections");
+        }
+        accept();
+      });
 }
 
 inline void TcpTransport::greet(const ConnectionPtr& connection) {
@@ -244,6 +332,7 @@ inline void TcpTransport::take_input(const ConnectionPtr& connection) {
     if (record.status == Record::Status::kIncomplete) break;
     if (record.status == Record::Status::kDamaged)
       return close(connection, "it has sent invalid bytes");
+    if (!record.body.empty()) connection->last_packet_number = ++packet_count_;
     if (!is_open) take_hello(connection, record.body);
     if (is_open && !record.body.empty()) events_.on_packet(connection->peer, record.body);
   }
@@ -287,12 +376,13 @@ inline void TcpTransport::write(const ConnectionPtr& connection) {
 inline void TcpTransport::close(const ConnectionPtr& connection, const std::string& reason) {
   connection->close();
   std::erase(connections_, connection);
-  if (connection->peer != 0 && !find(connection->peer) && events_.on_unreachable)
+  if (connection->peer != 0 && !find(connection->peer, true) && events_.on_unreachable)
     events_.on_unreachable(connection->peer, reason);
 }
 
 inline void TcpTransport::each_second() {
   if (!is_accepting_) accept();
+  dialled_in_this_second_.clear();
   for (const ConnectionPtr& connection : std::vector(connections_)) {
     if (connection->state == State::kOpen) enqueue(connection, {});
     if (++connection->silent_seconds > kMaxSilentSeconds) close(connection, "it does not answer");
