@@ -105,7 +105,7 @@ EXAMPLE_SRCS  := $(wildcard docs/examples/small_server.cpp docs/examples/throttl
 CATCH_MAIN    := $(wildcard tests/support/main.cpp)
 CXX_SRCS      := $(DAEMON_SRCS) $(LIBRARY_SRCS) $(EXAMPLE_SRCS) $(ALL_ADD_ONS) $(CATCH_MAIN) $(UNITY_SRCS) $(SIM_UNITY) $(SIM_DRIVER) \
                    $(SQL_DRIVER) $(FUZZ_DRIVER) $(CLUSTER_UNITY) $(BENCH_SRCS) $(BUDGET_SRCS) $(wildcard tests/hosts/*.cpp)
-FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.c src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/lab/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
+FORMAT_SRCS   := $(HEADERS) $(sort $(wildcard src/*.c src/*.cpp src/*/*.?pp docs/examples/*.cpp docs/learn/*/*.?pp tests/*/*.cpp tests/*/*.hpp tests/*/*.c \
                    tests/*/*/*.cpp tests/*/*/*.hpp))
 
 # ---- Flags ---------------------------------------------------------------------------------------

@@ -8,8 +8,8 @@
 //   service::Reply reply = (*node)->propose("add 1");
 //   std::cout << (reply ? *reply : reply.error().text);
 //
-// service/parts.hpp describes StateMachine. service/driver.hpp has Reply, Failure and Status.
-// docs/service.md is the guide.
+// service/parts.hpp describes StateMachine, and service/simulator.hpp tests yours. service/status.hpp
+// has Reply, Failure and Status. docs/service.md is the guide.
 //
 // Guarantees: A command that got a reply is on the disks of a majority. Commands and reads are
 //             linearizable, whatever the clocks do.
@@ -28,6 +28,7 @@
 #include <future>
 #include <memory>
 #include <optional>
+#include <random>
 #include <set>
 #include <string>
 #include <thread>
@@ -44,11 +45,14 @@ namespace seshat::service {
 struct Options {
   MemberId id = 0;     // this member. If its folder is lost, never use its id again
   std::string folder;  // for its log; it is created if it is missing
-  // The group's first members. This list identifies the group: it is the same on all members, also on
-  // later ones, and never changes.
+  // The group's first members. This list is the same on all members, also on later ones, and never
+  // changes.
   Members founders;
   // Where to listen, "host:port". A founder may leave it empty, and then listens at its own address.
   std::string address = {};
+  // A result of save() or recover(), with which a new group begins. Give all founders the same one, and
+  // empty folders. A restart needs it no more, and other members ignore it.
+  std::optional<std::string> initial_state = {};
 };
 
 // Replacements for the usual parts. Each may be left empty.
@@ -60,15 +64,17 @@ struct Parts {
 };
 
 // One member of a group. Only the leader takes requests; on the others, they fail with kNotLeader.
-// While no leader is known, a request waits for one. It fails after 5 s in total.
+// While no leader is known, a request waits for one. It fails after 5 s in total; only a query
+// that has begun is always waited for. If the state machine can't keep up, requests fail with kBusy.
 class Node {
  public:
   // Starts a member, without waiting for the others. `machine` must outlive it. Fails if the options
   // are invalid, if the port or the folder is in use, or if the folder is damaged or another member's.
   [[nodiscard]] static Result<std::unique_ptr<Node>> open(const Options& options,
                                                           StateMachine& machine, Parts parts = {});
-  // Stops this member, which stays in the group. Open requests fail with kStopped. If their callbacks
-  // make new requests, those are dropped.
+  // Stops this member, which stays in the group. A leader first hands the lead over, and lets its
+  // started commands end; it waits at most 2.5 s for that. Then open requests fail with kStopped. If
+  // their callbacks make new requests, those are dropped. It also waits for a running call of `machine`.
   ~Node();
 
   // ---- These calls block. Inside a callback, a query or the state machine, they end the process,
@@ -83,6 +89,11 @@ class Node {
   [[nodiscard]] Reply read(Query query) {
     return await<Reply>([&](const OnReply& done) { driver_->read(std::move(query), done); });
   }
+  // Like read(), but works on any member, and asks no other. So the query may miss any number of
+  // commands, even some that an earlier query has seen before a restart.
+  [[nodiscard]] Reply read_stale(Query query) {
+    return await<Reply>([&](const OnReply& done) { driver_->read_stale(std::move(query), done); });
+  }
   // Adds a member that you have started with a new id and an empty folder. Returns "" when it has
   // caught up and votes. After a minute, the call fails but the copying continues: repeat the call,
   // or remove the member. That also cancels a running call.
@@ -93,6 +104,11 @@ class Node {
   // never was; then stop its process. Fails with kRefused if the others would have no running majority.
   [[nodiscard]] Reply remove_member(MemberId id) {
     return await<Reply>([&](const OnReply& done) { driver_->change_member(id, "", done); });
+  }
+  // Makes the voter `to` the leader; 0 picks the best one. Returns "" when that member leads. Commands
+  // that have started get their replies, and later ones fail with kNotLeader.
+  [[nodiscard]] Reply transfer_leadership(MemberId to = 0) {
+    return await<Reply>([&](const OnReply& done) { driver_->transfer_leadership(to, done); });
   }
   // Works on any member, and asks no other.
   [[nodiscard]] Status status() {
@@ -113,11 +129,26 @@ class Node {
     if (is_closing_) return;
     post([this, query = std::move(query), done = std::move(done)] { driver_->read(query, done); });
   }
+  void read_stale(Query query, OnReply done) {
+    if (is_closing_) return;
+    post([this, query = std::move(query), done = std::move(done)] {
+      driver_->read_stale(query, done);
+    });
+  }
   void add_member(MemberId id, const std::string& address, const OnReply& done) {
     if (!is_closing_) post([this, id, address, done] { begin_adding(id, address, done); });
   }
   void remove_member(MemberId id, const OnReply& done) {
     if (!is_closing_) post([this, id, done] { driver_->change_member(id, "", done); });
+  }
+  void transfer_leadership(MemberId to, const OnReply& done) {
+    if (!is_closing_) post([this, to, done] { driver_->transfer_leadership(to, done); });
+  }
+  // Calls `on_change` with the current status, and again whenever more than an index in it has changed.
+  // Its last call reports that the member has stopped. It replaces an earlier callback, and the rules
+  // for `done` apply to it.
+  void watch(const OnChange& on_change) {
+    if (!is_closing_) post([this, on_change] { driver_->watch(on_change); });
   }
 
  private:
@@ -229,17 +260,15 @@ inline Result<void> Node::check(const Options& options) {
   return {};
 }
 
-// A folder belongs to its member from the first term on. Until then, a wrong option can be corrected.
 inline Result<Stored> Node::open_storage(const Options& options) {
-  std::string owner = "member " + std::to_string(options.id) + " with the founders";
-  for (const auto& [id, address] : options.founders)
-    owner.append(" ").append(std::to_string(id) + "=" + address);
   Result<Stored> stored = storage_->open();
-  if (!stored || stored->owner == owner) return stored;
-  if (stored->hard_state.term != raft::Term{})
-    return Error{"the folder " + options.folder + " belongs to " + stored->owner +
-                 ", but this is " + owner};
-  stored->owner = owner;
+  if (!stored) return stored;
+  std::random_device random;
+  const Result<bool> has_changed =
+      claim_folder(*stored, options.id, options.founders,
+                   std::uniform_int_distribution<std::uint64_t>()(random), options.initial_state);
+  if (!has_changed) return Error{"the folder " + options.folder + " " + has_changed.error().text};
+  if (!*has_changed) return stored;
   if (const Result<void> written = storage_->replace(*stored); !written) return written.error();
   return stored;
 }
@@ -256,7 +285,7 @@ inline Result<void> Node::start(const Options& options, StateMachine& machine, P
   const auto on_unreachable = [this](MemberId member, const std::string& reason) {
     driver_->on_unreachable(member, reason);
   };
-  if (Result<void> started = transport_->start({on_packet, on_unreachable}); !started)
+  if (Result<void> started = transport_->start({on_packet, on_unreachable, parts.log}); !started)
     return started;
   driver_.emplace(options.id, options.founders, std::move(*stored),
                   Driver::Environment{machine, *storage_, *transport_,
@@ -278,9 +307,10 @@ inline void Node::tick() {
 inline Node::~Node() {
   if (!loop_thread_.joinable()) return;
   post([this] {
-    is_closing_ = true;
-    driver_->stop("it was closed");
-    io_.stop();
+    driver_->close([this] {
+      is_closing_ = true;
+      io_.stop();
+    });
   });
   loop_thread_.join();
   machine_thread_.stop();

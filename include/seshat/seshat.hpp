@@ -28,7 +28,8 @@
 
 // 3. cluster/: Raft groups and members. service/: a small Raft service for other programs; the
 //    server does not use it.
-#include "seshat/service.hpp"  // replicates a state machine of your own
+#include "seshat/service.hpp"            // replicates a state machine of your own
+#include "seshat/service/simulator.hpp"  // tests that state machine
 
 // 4. Keys and their commands, the disk, and the network between nodes.
 #include "seshat/kv.hpp"     // the data commands, and how log entries are applied

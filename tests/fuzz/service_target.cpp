@@ -1,7 +1,7 @@
 // The packets and the log of service.hpp. An input consists of parts, each after two bytes of length.
 #include "fuzz/target.hpp"
 #include "seshat/service/file_log.hpp"
-#include "support/service_member.hpp"
+#include "support/service_journal.hpp"
 
 namespace seshat::fuzz {
 
@@ -21,7 +21,8 @@ std::vector<Exact> parts_of_service_input(std::string_view input) {
 
 // Member 2 sends each part to a follower and to a leader. Neither may crash or spoil its disk.
 void service_packets(std::string_view input) {
-  service::test::Member follower(1, {{1, "a"}, {2, "b"}}), leader(1, {{1, "a"}});
+  service::SimulatedMember follower(1, {{1, "a"}, {2, "b"}}, service::test::make_journal);
+  service::SimulatedMember leader(1, {{1, "a"}}, service::test::make_journal);
   leader.driver->change_member(2, "b", [](const service::Reply&) {});
   leader.run_for(500);
   for (const Exact& part : parts_of_service_input(input)) {
@@ -55,8 +56,10 @@ void service_log(std::string_view input) {
   file += records;
   const auto parsed = service::FileLog::parse(Exact(file).view());
   if (!parsed) return;
-  service::test::Member member(1, {{1, "a"}});
+  service::SimulatedMember member(1, {{1, "a"}}, service::test::make_journal);
+  const std::string owner = member.disk.stored.owner;
   member.disk.stored = parsed->stored;
+  member.disk.stored.owner = owner;
   member.restart();
   member.run_for(200);
 

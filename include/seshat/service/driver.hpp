@@ -11,12 +11,14 @@
 //
 // Invariants: 1. `stored_` is what the disk will have after all pending writes.
 //             2. The disk has one job at a time. Writes that arrive during a job share the next one.
-//             3. Each request is answered once, at the latest by stop().
+//             3. Each request is answered once, at the latest by stop(). Only a query that has begun
+//                is answered when it ends.
 // Threads:    one event loop makes all calls. It calls work() after any of the others.
 #ifndef SESHAT_SERVICE_DRIVER_HPP
 #define SESHAT_SERVICE_DRIVER_HPP
 
 #include <algorithm>
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -30,62 +32,17 @@
 #include <variant>
 #include <vector>
 
-#include "seshat/service/codec.hpp"
-#include "seshat/service/parts.hpp"
+#include "seshat/service/folder.hpp"
+#include "seshat/service/identity.hpp"
+#include "seshat/service/member_change.hpp"
+#include "seshat/service/pace.hpp"
+#include "seshat/service/packets.hpp"
+#include "seshat/service/peers.hpp"
+#include "seshat/service/requests.hpp"
+#include "seshat/service/snapshot_transfers.hpp"
+#include "seshat/service/status.hpp"
 
 namespace seshat::service {
-
-inline constexpr std::size_t kMaxCommandBytes = 1 << 20;
-inline constexpr std::size_t kMaxOpenRequests = 10'000;
-inline constexpr std::uint64_t kRequestTimeoutMs = 5'000;
-inline constexpr std::uint64_t kMemberChangeTimeoutMs = 60'000;
-
-// Why a request has failed.
-struct Failure {
-  enum class Kind : std::uint8_t {
-    kNotLeader,  // ask `leader`; if that is 0, try the other members
-    kTimeout,    // no majority has answered in time
-    kBusy,       // too many requests are open, or the members are changing; try again later
-    kRefused,    // the request is invalid or unsafe
-    kStopped,    // this member is closed, or its disk has failed
-  };
-  Kind kind;
-  std::string text;     // for people; it includes the next two facts
-  MemberId leader = 0;  // 0: unknown
-  // False: the command has not run and never will, so it is safe to repeat it. True: it may have run,
-  // or may still run.
-  bool may_have_run = false;
-};
-
-using Reply = Result<std::string, Failure>;
-using OnReply = std::function<void(Reply)>;
-using Query = std::function<std::string()>;
-
-// What one member knows. It may be out of date.
-struct Status {
-  MemberId leader = 0;  // 0: unknown
-  Members voters;
-  Members joining;  // added, but without a vote so far
-  std::uint64_t applied_index = 0;
-  std::string failure;  // why this member has stopped; empty while it runs
-};
-
-// What members send each other: a message of Raft, a piece of a snapshot, or the receipt for a piece.
-struct Piece {
-  raft::Term term;
-  Snapshot snapshot;  // with only the bytes of its state from `offset` on
-  std::size_t offset = 0;
-  std::size_t total_bytes = 0;
-  static void fields(auto& self, auto& io) {
-    io(self.term, self.snapshot, self.offset, self.total_bytes);
-  }
-};
-struct Receipt {
-  raft::Index snapshot_index;
-  std::optional<std::size_t> next_offset;  // nullopt: the member has all that the snapshot contains
-  static void fields(auto& self, auto& io) { io(self.snapshot_index, self.next_offset); }
-};
-using Packet = std::variant<raft::Message, Piece, Receipt>;
 
 class Driver {
  public:
@@ -104,9 +61,11 @@ class Driver {
     Worker disk_worker;
     std::function<std::uint64_t()> now_ms;  // a clock that never goes back
     std::function<void(const std::string&)> log;
+    std::size_t min_log_bytes_per_snapshot = 1 << 20;
   };
 
-  // Continues from `stored`, the result of Storage::open(). `founders` are the group's first members.
+  // Continues from `stored`, the result of Storage::open() and claim_folder(). `founders` are the
+  // group's first members.
   Driver(MemberId id, const Members& founders, Stored stored, Environment environment);
   Driver(const Driver&) = delete;
   Driver& operator=(const Driver&) = delete;
@@ -114,9 +73,12 @@ class Driver {
   // ---- Requests, as in service.hpp. `done` may run before the call returns.
   void propose(std::string_view command, OnReply done);
   void read(Query query, OnReply done) { submit({std::move(done), nullptr, std::move(query)}); }
+  void read_stale(Query query, OnReply done);
   // Adds a member, or removes it if `address` is empty.
   void change_member(MemberId id, const std::string& address, OnReply done);
+  void transfer_leadership(MemberId to, OnReply done);
   [[nodiscard]] Status status() const;
+  void watch(OnChange on_change);
 
   // ---- Events
   void tick();                                           // every kTickMs
@@ -124,113 +86,142 @@ class Driver {
   void on_unreachable(MemberId member, const std::string& reason);
   // Does what the calls before it have made necessary.
   void work();
+  // Hands the lead over, and lets the started commands end. Then it calls stop(), and `done`.
+  void close(Task done);
   // Fails all open and later requests, and takes no further part in the group.
   void stop(const std::string& reason);
 
  private:
   using Kind = Failure::Kind;
-  // The first byte of an entry says for whom it is.
-  static constexpr char kCommandTag = 'c';
-  static constexpr char kAddressTag = 'a';
-  static constexpr std::size_t kMinLogBytesPerSnapshot = 1 << 20;
-  static constexpr std::size_t kMaxWaitingBytes = 64 << 20;
-  static constexpr std::size_t kPieceBytes = 256 << 10;
-  static constexpr std::uint64_t kReceiptTimeoutMs = 3'000;
+  // What a write takes on disk beside its entries.
+  static constexpr std::size_t kBytesPerWrite = 100;
+  static constexpr std::uint64_t kReportIntervalMs = 200;
+  static constexpr std::uint64_t kCloseTimeoutMs = 2'500;
+  // If a request has waited this long for a working state machine, new ones are refused.
+  static constexpr std::uint64_t kMaxQueueMs = 2'000;
+  // A save() counts as a hang only after this time, because the next leader would soon save, too.
+  static constexpr std::uint64_t kMinHungSaveMs = 30'000;
 
-  //   waiting_ ──┬──> proposals_ ──> applied
-  //              └──> reads_ ──> confirmed by a majority ──> its index is applied ──> queried
-  struct Request {
-    OnReply done;
-    raft::Payload entry;  // null for a read
-    Query query = {};
-    std::uint64_t deadline_ms = 0;
-    std::optional<raft::Index> read_index = {};
-  };
-  struct MemberChange {
-    raft::NodeId id;
-    bool adds;
-    raft::Index first_index;  // a member that has this entry has been running since the call
+  struct LeaderChange {
+    MemberId to;  // 0: any other member
     OnReply done;
     std::uint64_t deadline_ms;
-  };
-  struct Transfer {
-    raft::Term term;
-    Snapshot snapshot;
-    std::optional<std::size_t> offset = {};  // from the last receipt
-    std::uint64_t deadline_ms = 0;
   };
   // The input and the output of one job of the state machine.
   struct Batch {
     std::vector<raft::Entry> entries;
     std::vector<std::string> replies = {};
-    raft::Payload saved_state = {};
   };
 
-  [[nodiscard]] static raft::Config config_of(MemberId id, const Members& founders);
+  [[nodiscard]] static raft::Config config_of(MemberId id, const Members& founders,
+                                              std::size_t snapshot_bytes);
   [[nodiscard]] std::uint64_t now() const { return environment_.now_ms(); }
   [[nodiscard]] std::string address_of(MemberId member) const {
     return applied_.addresses.contains(member) ? applied_.addresses.at(member) : "";
   }
-  void send(raft::NodeId to, const Packet& packet) {
-    environment_.transport.send(to.value, address_of(to.value), encode(packet));
+  void send(raft::NodeId to, const Packet& packet) { send(to.value, address_of(to.value), packet); }
+  void send(MemberId to, const std::string& address, const Packet& packet);
+  [[nodiscard]] bool admit(MemberId from, const Envelope& envelope, const Packet& packet);
+  void take(raft::NodeId from, const raft::Message& message);
+  void take(raft::NodeId from, const Refusal& refusal) {
+    if (refusal.expects_data && raft_.log().last_index() == raft::Index{})
+      stop_for_wrong_folder(from.value);
   }
+  void stop_for_wrong_folder(MemberId witness);
+  void report_change();
+
   void handle_ready();
   void write_to_disk();
   void fetch(const raft::Fetch& fetch);
+  void run_on_machine(Task job, std::function<std::size_t()> then);
   void apply(std::vector<raft::Entry> entries);
   void note_applied(const raft::Entry& entry);
 
+  [[nodiscard]] std::optional<Failure> why_not_accepted(bool is_query) const;
   void submit(Request request);
-  [[nodiscard]] Request take_waiting();
+  [[nodiscard]] std::size_t unapplied_count() const {
+    return raft_.log().last_index() - raft_.last_applied();
+  }
+  [[nodiscard]] bool can_start_request() const;
   void start(Request request);
   void answer_proposals(const raft::Entry& entry, std::string reply);
   void answer_reads();
-  void fail_requests_due_by(std::uint64_t time_ms, Kind kind, const std::string& text);
+  void run_queries();
+  void fail_late_requests();
   [[nodiscard]] Failure failure(Kind kind, std::string text, bool may_have_run = false) const;
-  [[nodiscard]] std::optional<Reply> continue_member_change();
 
+  void continue_member_change();
+  void note_configuration(const raft::Entry& entry);
+  void record_identity();
+  [[nodiscard]] bool is_removed() const { return removed_at_ >= raft_.configuration_index(); }
+  void take(raft::NodeId from, const Removal& removal);
+
+  [[nodiscard]] Report own_report() const;
+  void send_reports();
+  void take(raft::NodeId from, const Report& report);
+  void give_up_lead_if_unfit();
+  [[nodiscard]] std::optional<Reply> continue_leader_change() const;
+
+  [[nodiscard]] std::size_t log_bytes_per_snapshot() const;
+  void save_if_due();
   void compact(raft::Payload state);
-  void send_piece(raft::NodeId to, Transfer& transfer);
-  void take(raft::NodeId from, const raft::Message& message);
   void take(raft::NodeId from, const Piece& piece);
-  void take(raft::NodeId from, const Receipt& receipt);
+  void take(raft::NodeId from, const Receipt& receipt) { transfers_.take(now(), from, receipt); }
   void install(const Snapshot& snapshot);
 
   Environment environment_;
   Stored stored_;
   raft::Raft raft_;
   Snapshot applied_;  // how far the state machine is; without its state
-  std::size_t bytes_since_snapshot_ = 0;
+  IdentityCheck identity_;
+  const std::uint64_t started_at_ms_ = now();
   std::optional<std::string> stop_reason_;
+  Task on_closed_;  // set while this member closes
+  std::uint64_t close_by_ms_ = 0;
+
+  // The state machine. Its thread reads the two atomics, and ends a batch early if one is set.
+  Pace pace_{raft_.commit_index().value};
+  std::atomic<bool> has_ticked_ = false;
+  std::atomic<bool> has_stopped_ = false;
+  std::uint64_t stuck_ms_ = 0;  // how long its current call has run while a follower was free
+  bool is_querying_ = false;
+  std::uint64_t queries_yield_until_ms_ = 0;
+  std::size_t bytes_since_snapshot_ = 0;
+  bool is_saving_ = false;
+  std::uint64_t longest_save_ms_ = 0;
 
   // The disk's next job
   std::vector<raft::Write> unwritten_;
   bool has_new_snapshot_ = false;
   bool is_disk_busy_ = false;
 
-  std::deque<Request> waiting_;  // for work(), or for the end of an election
-  std::size_t waiting_bytes_ = 0;
-  std::map<raft::Position, Request> proposals_;
-  std::map<std::uint64_t, Request> reads_;
-  std::uint64_t last_read_id_ = 0;
-  std::size_t running_query_count_ = 0;
+  OpenRequests open_;
   bool is_change_proposed_ = false;  // `change_` is set once its first entry is applied
   std::optional<MemberChange> change_;
+  std::optional<LeaderChange> leader_change_;
 
-  std::map<raft::NodeId, Transfer> transfers_;
-  raft::Position incoming_id_;  // the sender's term, and the snapshot's index
-  std::string incoming_state_;
+  Peers peers_{environment_.log};
+  std::uint64_t next_report_at_ms_ = 0;
+  raft::Position identity_position_;       // of the last Identity that this member has proposed
+  std::optional<raft::Index> removed_at_;  // the newest configuration that has excluded this member
 
-  // So that the log says each thing once
+  // Entries that the snapshot has replaced on disk, but that a slow follower still needs. The first
+  // one only gives its term, and the last one is the snapshot's last entry.
+  std::deque<raft::Entry> compacted_entries_;
+  SnapshotTransfers transfers_{raft_,
+                               [this](raft::NodeId to, const Packet& packet) { send(to, packet); }};
+
   raft::Term last_logged_term_;
-  std::map<MemberId, std::string> logged_problems_;
+  OnChange on_change_;
+  std::optional<Status> last_reported_;  // without its indexes
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline raft::Config Driver::config_of(MemberId id, const Members& founders) {
+inline raft::Config Driver::config_of(MemberId id, const Members& founders,
+                                      std::size_t snapshot_bytes) {
   raft::Config config{.id = {id}, .voters = {}, .seed = id};
   for (const auto& founder : founders) {
     if (founders.contains(id)) config.voters.push_back({founder.first});
@@ -241,18 +232,27 @@ inline raft::Config Driver::config_of(MemberId id, const Members& founders) {
   // Heartbeats queue behind entries, so the entries in flight must arrive within an election timeout.
   config.election_timeout_min_ms = 1000;
   config.election_timeout_max_ms = 2000;
-  config.max_append_size_bytes = kPieceBytes;
-  config.max_inflight_size_bytes = 2 * kPieceBytes;
-  config.applied_tail_size_bytes = 4 << 20;
-  config.max_log_memory_size_bytes = kMaxWaitingBytes;
+  config.max_append_size_bytes = SnapshotTransfers::kPieceBytes;
+  config.max_inflight_size_bytes = 2 * SnapshotTransfers::kPieceBytes;
+  config.applied_tail_size_bytes = 4 * snapshot_bytes;
+  config.max_log_memory_size_bytes = OpenRequests::kMaxWaitingBytes;
   return config;
 }
 
 inline Driver::Driver(MemberId id, const Members& founders, Stored stored, Environment environment)
     : environment_(std::move(environment)),
       stored_(std::move(stored)),
-      raft_(config_of(id, founders), stored_.restored(), now()),
-      applied_{stored_.snapshot.position, stored_.snapshot.addresses, nullptr} {
+      raft_(config_of(id, founders, environment_.min_log_bytes_per_snapshot), stored_.restored(),
+            now()),
+      applied_{stored_.snapshot.position, stored_.snapshot.addresses, nullptr},
+      identity_(id, folder_id_of(stored_)),
+      compacted_entries_{{applied_.position.last_included_term, applied_.index(), {}, nullptr}} {
+  // The first packets may come before the log is applied again.
+  identity_.learn(address_of(Identity::kKey), true);
+  for (const raft::Entry& entry : stored_.entries) {
+    if (const auto record = address_in(entry); record && record->first == Identity::kKey)
+      identity_.learn(record->second, entry.index <= raft_.commit_index());
+  }
   if (stored_.snapshot.state) {
     environment_.machine.load(*stored_.snapshot.state);
     return;
@@ -263,36 +263,69 @@ inline Driver::Driver(MemberId id, const Members& founders, Stored stored, Envir
 }
 
 inline Status Driver::status() const {
-  Status status{stop_reason_ ? 0 : raft_.leader().value,
-                {},
-                {},
-                applied_.index().value,
-                stop_reason_.value_or("")};
+  Status status;
+  status.leader = stop_reason_ || is_removed() ? 0 : raft_.leader().value;
+  status.applied_index = applied_.index().value;
+  status.failure = stop_reason_.value_or("");
+  status.term = raft_.current_term().value;
+  status.is_removed = is_removed();
   for (const raft::NodeId voter : applied_.position.configuration.voters)
     status.voters[voter.value] = address_of(voter.value);
   for (const raft::NodeId learner : applied_.position.configuration.learners)
     status.joining[learner.value] = address_of(learner.value);
+  if (status.leader == raft_.id().value) status.followers = peers_.followers_of(raft_);
   return status;
+}
+
+inline void Driver::watch(OnChange on_change) {
+  on_change_ = std::move(on_change);
+  last_reported_.reset();
+  report_change();
+}
+
+inline void Driver::report_change() {
+  if (!on_change_) return;
+  const Status current = status();
+  Status without_indexes = current;
+  without_indexes.applied_index = 0;
+  for (auto& follower : without_indexes.followers)
+    follower.second = {0, 0, follower.second.problem};
+  if (std::exchange(last_reported_, without_indexes) != without_indexes) on_change_(current);
 }
 
 // ---- Events -------------------------------------------------------------------------------------
 
 inline void Driver::tick() {
   if (stop_reason_) return;
+  has_ticked_ = true;
   raft_.tick(now());
-  fail_requests_due_by(now(), Kind::kTimeout,
-                       "no majority has answered in time, or this member is not in the group");
-  std::erase_if(transfers_, [this](const auto& transfer) {
-    if (now() < transfer.second.deadline_ms) return false;
-    raft_.snapshot_ended(now(), transfer.first, {});  // Raft asks again when the peer answers
-    return true;
-  });
+  pace_.tick(now(), std::max(raft_.commit_index(), raft_.leader_commit_index()).value);
+  fail_late_requests();
+  transfers_.tick(now());
+  send_reports();
+  give_up_lead_if_unfit();
+  report_change();
+}
+
+// A member of release 1.2 takes only packets without an envelope. So a member that we have not heard yet
+// gets both kinds. If it knows envelopes, it answers with one, and Raft then repeats the packet.
+inline void Driver::send(MemberId to, const std::string& address, const Packet& packet) {
+  std::string bytes = encode(identity_.envelope_for(to, raft_));
+  if (identity_.uses_envelopes(to) || std::holds_alternative<Report>(packet) ||
+      std::holds_alternative<Refusal>(packet))
+    return environment_.transport.send(to, address, bytes.append(encode(packet)));
+  environment_.transport.send(to, address, bytes.append(encode(Packet(own_report()))));
+  environment_.transport.send(to, address, encode(packet));
 }
 
 inline void Driver::receive(MemberId from, std::string_view packet) {
+  const std::optional<Envelope> envelope = take_envelope(packet);
   const std::optional<Packet> decoded = decode<Packet>(packet);
-  if (!decoded || stop_reason_) return;
-  if (logged_problems_.erase(from) != 0) environment_.log("reaches member " + std::to_string(from));
+  if (!decoded || stop_reason_ || from == raft_.id().value) return;
+  if (!envelope && !identity_.check_without_envelope(from, *decoded))
+    return send(from, "", own_report());
+  if (envelope && !admit(from, *envelope, *decoded)) return;
+  peers_.on_packet(from);
   const bool had_forgotten = raft_.has_forgotten();
   std::visit([&](const auto& content) { take({from}, content); }, *decoded);
   if (raft_.has_forgotten() && !had_forgotten)
@@ -304,6 +337,27 @@ inline void Driver::receive(MemberId from, std::string_view packet) {
          " has committed other entries, so a folder was lost or set back");
 }
 
+// Returns whether the packet comes from the right folder, and is meant for this one. A forgotten member
+// of an earlier group must not stop us, so only a leader can do that once our log has begun.
+inline bool Driver::admit(MemberId from, const Envelope& envelope, const Packet& packet) {
+  const std::optional<std::string> reason = identity_.check(from, envelope, raft_);
+  if (!reason) return true;
+  // Without an address, the reply goes to the sender, and not to the real member.
+  if (!std::holds_alternative<Refusal>(packet))
+    send(from, "", Refusal{identity_.lacks_data(from, envelope, raft_.configuration())});
+  if (identity_.is_for_other_folder(envelope) &&
+      (envelope.is_from_leader || raft_.log().last_index() <= raft::Index{1}))
+    stop_for_wrong_folder(from);
+  if (!stop_reason_) peers_.on_refused(from, *reason);
+  return false;
+}
+
+inline void Driver::stop_for_wrong_folder(MemberId witness) {
+  stop("member " + std::to_string(witness) + " knows member " + std::to_string(raft_.id().value) +
+       " with another folder. Start it with that folder, or remove it and add a member with a new "
+       "id. For a new group, first stop all members of the old one");
+}
+
 inline void Driver::take(raft::NodeId from, const raft::Message& message) {
   if (message.from == from) raft_.step(now(), message);
 }
@@ -311,35 +365,56 @@ inline void Driver::take(raft::NodeId from, const raft::Message& message) {
 inline void Driver::on_unreachable(MemberId member, const std::string& reason) {
   if (stop_reason_ || !raft_.configuration().has({member})) return;
   raft_.unreachable(now(), {member});
-  if (std::exchange(logged_problems_[member], reason) != reason)
-    environment_.log("can't reach member " + std::to_string(member) + " at " + address_of(member) +
-                     ": " + reason);
+  peers_.on_unreachable(member, address_of(member), reason);
+}
+
+inline void Driver::close(Task done) {
+  if (stop_reason_) return done();
+  on_closed_ = std::move(done);
+  close_by_ms_ = now() + kCloseTimeoutMs;
+  transfer_leadership(0, [](const Reply&) {});
 }
 
 inline void Driver::stop(const std::string& reason) {
   if (stop_reason_) return;
   stop_reason_ = "this member has stopped: " + reason;
+  has_stopped_ = true;
   environment_.log("stops: " + reason);
-  fail_requests_due_by(UINT64_MAX, Kind::kStopped, *stop_reason_);
+  open_.fail_old(UINT64_MAX, 0, [this](bool may_have_run) {
+    return failure(Kind::kStopped, *stop_reason_, may_have_run);
+  });
   if (change_) std::exchange(change_, {})->done(failure(Kind::kStopped, *stop_reason_, true));
+  if (leader_change_)
+    std::exchange(leader_change_, {})->done(failure(Kind::kStopped, *stop_reason_, true));
+  report_change();
+  if (on_closed_) on_closed_();
 }
 
 // ---- Raft's output ------------------------------------------------------------------------------
 
 inline void Driver::work() {
   if (stop_reason_) return;
-  if (raft_.leader() != raft::NodeId{} && !raft_.transferring()) {
-    if (std::exchange(last_logged_term_, raft_.current_term()) != raft_.current_term())
-      environment_.log("the leader is member " + std::to_string(raft_.leader().value));
-    for (auto count = waiting_.size(); count > 0 && !stop_reason_; --count) start(take_waiting());
+  if (raft_.leader() != raft::NodeId{} &&
+      std::exchange(last_logged_term_, raft_.current_term()) != raft_.current_term()) {
+    environment_.log("the leader is member " + std::to_string(raft_.leader().value));
+    report_change();
   }
-  if (const std::optional<Reply> reply = change_ ? continue_member_change() : std::nullopt)
-    std::exchange(change_, {})->done(*reply);
+  // A callback may add requests. Those wait for the next call.
+  for (auto count = open_.waiting.size(); count > 0 && can_start_request(); --count)
+    start(open_.take_waiting());
+  pace_.on_demand(unapplied_count() + open_.waiting.size());
+  record_identity();
+  if (change_) continue_member_change();
+  if (const std::optional<Reply> reply = leader_change_ ? continue_leader_change() : std::nullopt)
+    std::exchange(leader_change_, {})->done(*reply);
   // New entries wait for the running sync anyway, so let them share a message, too.
   raft_.hold_proposals(raft_.durable_index() < raft_.handed_out_index());
   handle_ready();
   write_to_disk();
   answer_reads();
+  run_queries();
+  if (on_closed_ && ((!leader_change_ && open_.proposals.empty()) || now() >= close_by_ms_))
+    stop("it was closed");
 }
 
 inline void Driver::handle_ready() {
@@ -349,18 +424,16 @@ inline void Driver::handle_ready() {
     if (ready.write) {
       raft::require(stored_.add(*ready.write), "a write does not continue the log");
       unwritten_.push_back(std::move(*ready.write));
+      bytes_since_snapshot_ += kBytesPerWrite;
     }
     if (!ready.committed.empty()) apply(std::move(ready.committed));
     for (const raft::Fetch& wanted : ready.fetches) fetch(wanted);
-    for (const raft::NodeId peer : ready.snapshots) {
-      raft_.sending_snapshot(peer, stored_.snapshot.index());
-      send_piece(peer, transfers_[peer] = {raft_.current_term(), stored_.snapshot});
-    }
+    for (const raft::NodeId peer : ready.snapshots) transfers_.begin(now(), peer, stored_.snapshot);
     for (const raft::ReadResult& result : ready.reads) {
-      if (!reads_.contains(result.id)) continue;  // it has timed out
-      reads_.at(result.id).read_index = result.index;
+      if (!open_.reads.contains(result.id)) continue;  // it has timed out
+      open_.reads.at(result.id).read_index = result.index;
       if (!result.ok)
-        reads_.extract(result.id).mapped().done(
+        open_.reads.extract(result.id).mapped().done(
             failure(Kind::kNotLeader, "this member no longer leads"));
     }
   }
@@ -391,62 +464,64 @@ inline void Driver::write_to_disk() {
 }
 
 inline void Driver::fetch(const raft::Fetch& fetch) {
-  if (fetch.from <= stored_.snapshot.index()) return raft_.fetched(now(), fetch.peer, {}, {});
-  const std::size_t first = fetch.from - stored_.snapshot.index() - 1;
-  const raft::Term previous_term =
-      first == 0 ? stored_.snapshot.position.last_included_term : stored_.entries[first - 1].term;
+  const raft::Index oldest = compacted_entries_.front().index;
+  if (fetch.from <= oldest) return raft_.fetched(now(), fetch.peer, {}, {});
+  const auto entry_at = [&](raft::Index index) -> const raft::Entry& {
+    if (index <= stored_.snapshot.index()) return compacted_entries_[index - oldest];
+    return stored_.entries[index - stored_.snapshot.index() - 1];
+  };
   std::vector<raft::Entry> entries;
   for (std::size_t bytes = 0;
        fetch.from + entries.size() <= fetch.to && bytes < fetch.max_size_bytes;)
-    bytes += entries.emplace_back(stored_.entries[first + entries.size()]).size_bytes();
-  raft_.fetched(now(), fetch.peer, previous_term, std::move(entries));
+    bytes += entries.emplace_back(entry_at(fetch.from + entries.size())).size_bytes();
+  raft_.fetched(now(), fetch.peer, entry_at(fetch.from - 1).term, std::move(entries));
 }
 
-// Applies committed entries. Takes a snapshot when the log has outgrown the last one, so that the
-// cost of snapshots follows that of the log (thesis 5.1.2). Waits longer while a follower is far
-// behind, because it would otherwise need one snapshot after the other.
+// `then` returns the number of entries that the job has run.
+inline void Driver::run_on_machine(Task job, std::function<std::size_t()> then) {
+  pace_.on_job_queued(now());
+  environment_.machine_worker(std::move(job), [this, then = std::move(then)] {
+    const std::uint64_t done_at_ms = now();
+    pace_.on_job_done(done_at_ms, then());
+  });
+}
+
+// Applies committed entries. A batch ends at the next tick, so that its first replies do not wait for
+// its last command. Raft then hands out the rest again.
 inline void Driver::apply(std::vector<raft::Entry> entries) {
-  for (const raft::Entry& entry : entries) bytes_since_snapshot_ += entry.size_bytes();
-  const std::size_t snapshot_bytes = stored_.snapshot.state ? stored_.snapshot.state->size() : 0;
-  const bool is_log_needed =
-      raft_.is_leader() && raft_.compactable_index() < raft_.log().base_index();
-  const bool saves = bytes_since_snapshot_ >
-                     (is_log_needed ? 8 : 1) * std::max(kMinLogBytesPerSnapshot, snapshot_bytes);
   const auto batch = std::make_shared<Batch>(Batch{std::move(entries)});
-  environment_.machine_worker(
-      [&machine = environment_.machine, batch, saves] {
+  run_on_machine(
+      [this, batch] {
+        has_ticked_ = false;
         for (const raft::Entry& entry : batch->entries) {
-          const bool is_command = entry.data && entry.data->starts_with(kCommandTag);
-          batch->replies.push_back(
-              is_command ? machine.apply(std::string_view(*entry.data).substr(1)) : "");
+          const std::optional<std::string_view> command = command_of(entry);
+          batch->replies.push_back(command ? environment_.machine.apply(*command) : "");
+          if (has_ticked_ || has_stopped_) break;
         }
-        if (saves) batch->saved_state = std::make_shared<std::string>(machine.save());
       },
       [this, batch] {
-        for (std::size_t i = 0; i < batch->entries.size(); ++i) {
+        for (std::size_t i = 0; i < batch->replies.size(); ++i) {
           note_applied(batch->entries[i]);
           answer_proposals(batch->entries[i], std::move(batch->replies[i]));
         }
         raft_.applied(now(), applied_.index());
-        if (batch->saved_state) compact(batch->saved_state);
+        raft_.hand_out_again();
+        save_if_due();
+        return batch->replies.size();
       });
 }
 
 inline void Driver::note_applied(const raft::Entry& entry) {
-  raft::Snapshot& position = applied_.position;
-  position.last_included_index = entry.index;
-  position.last_included_term = entry.term;
-  if (entry.configuration) {
-    position = {entry.index, entry.term, *entry.configuration, entry.index};
-    std::string line = "the voters change to";
-    for (const raft::NodeId voter : position.configuration.voters)
-      line.append(" ").append(std::to_string(voter.value));
-    if (position.configuration.is_joint()) environment_.log(line);
-  }
-  if (!entry.data || !entry.data->starts_with(kAddressTag)) return;
-  const auto member = decode<std::pair<MemberId, std::string>>(entry.data->substr(1));
-  if (member && !member->second.empty() && !position.configuration.is_voter({member->first}))
-    applied_.addresses[member->first] = member->second;
+  bytes_since_snapshot_ += entry.size_bytes();
+  applied_.position.last_included_index = entry.index;
+  applied_.position.last_included_term = entry.term;
+  if (entry.configuration) note_configuration(entry);
+  const auto member = address_in(entry);
+  if (!member || member->second.empty() ||
+      applied_.position.configuration.is_voter({member->first}))
+    return;
+  applied_.addresses[member->first] = member->second;
+  if (member->first == Identity::kKey) identity_.learn(member->second, true);
 }
 
 // ---- Requests (§8) ------------------------------------------------------------------------------
@@ -454,83 +529,115 @@ inline void Driver::note_applied(const raft::Entry& entry) {
 inline void Driver::propose(std::string_view command, OnReply done) {
   if (command.size() > kMaxCommandBytes)
     return done(failure(Kind::kRefused, "a command may have at most 1 MB"));
-  auto entry = std::make_shared<std::string>(1, kCommandTag);
-  entry->append(command);
-  submit({std::move(done), std::move(entry)});
+  submit({std::move(done), command_entry(command)});
+}
+
+inline void Driver::read_stale(Query query, OnReply done) {
+  if (const std::optional<Failure> refusal = why_not_accepted(true)) return done(*refusal);
+  open_.add_query({std::move(done), nullptr, std::move(query), now()});
+}
+
+// During a stall, such as a save(), requests may wait longer: the queue is probably gone right after it.
+inline std::optional<Failure> Driver::why_not_accepted(bool is_query) const {
+  if (stop_reason_) return failure(Kind::kStopped, *stop_reason_);
+  if (open_.is_full()) return failure(Kind::kBusy, "too many requests are open");
+  const auto is_late = [this](const Request& request) {
+    return request.began_at_ms + kMaxQueueMs <= now();
+  };
+  const bool is_queue_long =
+      (!open_.waiting.empty() && is_late(open_.waiting.front()) && raft_.is_leader() &&
+       !can_start_request()) ||
+      (is_query && !open_.queries.empty() && is_late(open_.queries.front()->request));
+  if (is_queue_long && pace_.is_busy() && !pace_.is_stalled(now()))
+    return failure(Kind::kBusy, "the state machine is too far behind");
+  return std::nullopt;
 }
 
 inline void Driver::submit(Request request) {
-  if (stop_reason_) return request.done(failure(Kind::kStopped, *stop_reason_));
-  if (waiting_.size() + proposals_.size() + reads_.size() + running_query_count_ >=
-          kMaxOpenRequests ||
-      waiting_bytes_ >= kMaxWaitingBytes)
-    return request.done(failure(Kind::kBusy, "too many requests are open"));
-  request.deadline_ms = now() + kRequestTimeoutMs;
-  if (request.entry) waiting_bytes_ += request.entry->size();
-  waiting_.push_back(std::move(request));
+  if (const std::optional<Failure> refusal = why_not_accepted(!request.entry))
+    return request.done(*refusal);
+  request.began_at_ms = now();
+  open_.add_waiting(std::move(request));
 }
 
-inline Driver::Request Driver::take_waiting() {
-  Request request = std::move(waiting_.front());
-  waiting_.pop_front();
-  if (request.entry) waiting_bytes_ -= request.entry->size();
-  return request;
+// Returns whether start() can take a waiting request, be it only to name the leader.
+inline bool Driver::can_start_request() const {
+  if (stop_reason_) return false;
+  if (!raft_.is_leader()) return raft_.leader() != raft::NodeId{} || is_removed();
+  return !raft_.transferring() && !on_closed_ && pace_.has_room(now(), unapplied_count());
 }
 
 inline void Driver::start(Request request) {
   if (!raft_.is_leader())
-    return request.done(failure(Kind::kNotLeader, "this member does not lead"));
+    return request.done(failure(
+        Kind::kNotLeader, is_removed() ? "this member was removed" : "this member does not lead"));
   if (!request.entry) {
-    raft::require(raft_.read(now(), ++last_read_id_), "a leader has refused a read");
-    reads_.emplace(last_read_id_, std::move(request));
+    raft::require(raft_.read(now(), ++open_.last_read_id), "a leader has refused a read");
+    open_.reads.emplace(open_.last_read_id, std::move(request));
     return;
   }
   const raft::Proposed proposed = raft_.propose(now(), request.entry);
   if (proposed.status != raft::ProposeStatus::kAccepted)
     return request.done(failure(Kind::kBusy, "the log is full"));
-  proposals_.emplace(raft::Position{proposed.term, proposed.index}, std::move(request));
+  open_.proposals.emplace(raft::Position{proposed.term, proposed.index}, std::move(request));
 }
 
 // Answers the proposal of an applied entry. Terms never fall within a log, so a proposal of an older
 // term can't commit any more.
 inline void Driver::answer_proposals(const raft::Entry& entry, std::string reply) {
-  while (!proposals_.empty() && proposals_.begin()->first.term < entry.term)
-    proposals_.extract(proposals_.begin())
-        .mapped()
-        .done(failure(Kind::kNotLeader, "a new leader has dropped the command"));
-  if (const auto proposal = proposals_.extract({entry.term, entry.index}))
+  while (!open_.proposals.empty() && open_.proposals.begin()->first.term < entry.term)
+    open_.take_proposal().done(failure(Kind::kNotLeader, "a new leader has dropped the command"));
+  if (const auto proposal = open_.proposals.extract({entry.term, entry.index}))
     proposal.mapped().done(std::move(reply));
 }
 
-// Runs the queries whose read index is confirmed and applied (thesis 6.4).
+// Queues the queries whose read index is confirmed and applied (thesis 6.4).
 inline void Driver::answer_reads() {
-  while (!reads_.empty()) {
-    const std::optional<raft::Index> index = reads_.begin()->second.read_index;
+  while (!open_.reads.empty()) {
+    const std::optional<raft::Index> index = open_.reads.begin()->second.read_index;
     if (!index || *index > raft_.last_applied()) return;
-    Request read = std::move(reads_.extract(reads_.begin()).mapped());
-    const auto answer = std::make_shared<std::string>();
-    ++running_query_count_;
-    environment_.machine_worker([answer, query = std::move(read.query)] { *answer = query(); },
-                                [this, answer, done = std::move(read.done)] {
-                                  --running_query_count_;
-                                  done(std::move(*answer));
-                                });
+    open_.add_query(open_.take_read());
   }
 }
 
-// Each list is in the order of its deadlines.
-inline void Driver::fail_requests_due_by(std::uint64_t time_ms, Kind kind,
-                                         const std::string& text) {
-  while (!proposals_.empty() && proposals_.begin()->second.deadline_ms <= time_ms)
-    proposals_.extract(proposals_.begin()).mapped().done(failure(kind, text, true));
-  while (!reads_.empty() && reads_.begin()->second.deadline_ms <= time_ms)
-    reads_.extract(reads_.begin()).mapped().done(failure(kind, text));
-  while (!waiting_.empty() && waiting_.front().deadline_ms <= time_ms)
-    take_waiting().done(failure(kind, text));
+// Queries and commands take turns. Like a batch of commands, a batch of queries ends at the next tick.
+// Commands may then take as long, up to kMaxBacklogMs, so that neither starves the other.
+inline void Driver::run_queries() {
+  open_.answer_queries();
+  if (is_querying_ || open_.queries.empty() || (pace_.is_busy() && now() < queries_yield_until_ms_))
+    return;
+  is_querying_ = true;
+  run_on_machine(
+      [this, queries = open_.queries] {
+        has_ticked_ = false;
+        for (const std::shared_ptr<QueuedQuery>& query : queries) {
+          query->run();
+          if (has_ticked_) break;
+        }
+      },
+      [this]() -> std::size_t {
+        is_querying_ = false;
+        queries_yield_until_ms_ =
+            now() + std::min(pace_.current_job_ms(now()), Pace::kMaxBacklogMs);
+        open_.answer_queries();
+        return 0;
+      });
+}
+
+inline void Driver::fail_late_requests() {
+  const char* text = pace_.is_busy()
+                         ? "the state machine is too slow, or hangs"
+                         : "no majority has answered in time, or this member is not in the group";
+  // If such a request started now, it could run and still time out.
+  while (raft_.is_leader() && pace_.is_busy() && !open_.waiting.empty() &&
+         open_.waiting.front().began_at_ms + kRequestTimeoutMs <= now() + 2 * Pace::kMaxBacklogMs)
+    open_.take_waiting().done(failure(Kind::kBusy, text));
+  open_.fail_old(now(), kRequestTimeoutMs,
+                 [&](bool may_have_run) { return failure(Kind::kTimeout, text, may_have_run); });
 }
 
 inline Failure Driver::failure(Kind kind, std::string text, bool may_have_run) const {
-  const MemberId leader = stop_reason_ ? 0 : raft_.leader().value;
+  const MemberId leader = stop_reason_ || is_removed() ? 0 : raft_.leader().value;
   text += leader == 0 ? "; no leader is known" : "; the leader is member " + std::to_string(leader);
   text += may_have_run ? "; the request may have run" : "; nothing was done";
   return {kind, std::move(text), leader, may_have_run};
@@ -557,118 +664,192 @@ inline void Driver::change_member(MemberId id, const std::string& address, OnRep
     if (!reply) return done(reply);
     if (!address.empty() && address != address_of(id))
       return done(failure(Kind::kRefused, "a member at " + address_of(id) + " has this id"));
+    peers_.forget_refusal(id);
     change_ = {{id}, !address.empty(), applied_.index(), done, now() + kMemberChangeTimeoutMs};
   };
-  submit({begin_change, std::make_shared<std::string>(
-                            std::string(1, kAddressTag).append(encode(std::pair(id, address))))});
+  submit({begin_change, address_entry(id, address)});
 }
 
-// Takes the next step, and returns the reply once there is one. A new member is a learner until it
-// has caught up, so that commits never wait for it (thesis 4.2.1).
-inline std::optional<Reply> Driver::continue_member_change() {
-  const raft::NodeId id = change_->id;
-  raft::Configuration next = raft_.configuration();
-  const bool is_settled = !next.is_joint() && raft_.configuration_index() <= raft_.last_applied();
-  if (is_settled && (change_->adds ? next.is_voter(id) : !next.has(id))) return Reply("");
-  if (now() >= change_->deadline_ms) {
-    const std::string problem =
-        logged_problems_.contains(id.value) ? logged_problems_[id.value] : "it is slow";
-    return failure(
-        Kind::kTimeout,
-        "the change of member " + std::to_string(id.value) + " has not finished: " + problem, true);
-  }
-  if (!raft_.is_leader() && raft_.last_applied() == raft_.commit_index())
-    return failure(Kind::kNotLeader, "this member no longer leads", true);
-  if (!is_settled || !raft_.is_leader()) return std::nullopt;
+inline void Driver::continue_member_change() {
+  std::optional<Reply> reply = change_->advance(raft_, now(), peers_.of(change_->id.value));
+  if (!reply) return;
+  if (!*reply)
+    reply = failure(reply->error().kind, reply->error().text, reply->error().may_have_run);
+  std::exchange(change_, {})->done(*reply);
+}
 
-  std::map<raft::NodeId, raft::PeerStatus> peers;
-  for (const raft::PeerStatus& peer : raft_.peers()) peers[peer.id] = peer;
-  const bool has_caught_up =
-      peers[id].match_index >= std::max(change_->first_index, raft_.log().base_index());
-  std::erase(next.voters, id);
-  std::erase(next.learners, id);
-  if (change_->adds) (has_caught_up ? next.voters : next.learners).push_back(id);
-  // Without a running majority of the next voters, the group would stop for good.
-  peers[raft_.id()] = {raft_.id(), {}, change_->first_index, false, true};
-  if (!next.is_quorum(
-          [&](raft::NodeId voter) { return peers[voter].match_index >= change_->first_index; })) {
-    if (next.is_quorum([&](raft::NodeId voter) { return peers[voter].reachable; }))
-      return std::nullopt;
-    return failure(Kind::kRefused, "after this change, no majority would be running");
+// A leader sends no entries to a member that it has removed. So that member needs a Removal. If it
+// misses this one, it gets another in reply to its Report.
+inline void Driver::note_configuration(const raft::Entry& entry) {
+  const raft::Configuration& next = *entry.configuration;
+  const raft::Configuration last = std::exchange(applied_.position.configuration, next);
+  applied_.position.configuration_index = entry.index;
+  std::string line = "the voters change to";
+  for (const raft::NodeId voter : next.voters) line.append(" ").append(std::to_string(voter.value));
+  if (next.is_joint()) environment_.log(line);
+  for (const auto& member : applied_.addresses) {
+    const raft::NodeId id{member.first};
+    if (raft_.is_leader() && id != raft_.id() && last.has(id) && !next.has(id))
+      send(id, Removal{entry.index});
   }
-  (void)raft_.change_members(now(), next.voters,
-                             next.learners);  // if it refuses, work() tries again
-  return std::nullopt;
+}
+
+// A late Removal does no harm: a member that was added again has a newer configuration.
+inline void Driver::take(raft::NodeId /*from*/, const Removal& removal) {
+  const bool was_removed = is_removed();
+  removed_at_ = std::max(removed_at_.value_or(raft::Index{}), removal.configuration_index);
+  if (is_removed() && !was_removed) environment_.log("was removed from the group");
+}
+
+// Proposes the ids of new folders. One entry at a time, so that each includes the one before it.
+inline void Driver::record_identity() {
+  const raft::Position applied{applied_.position.last_included_term, applied_.index()};
+  if (!raft_.is_leader() || applied.term != raft_.current_term() || applied < identity_position_)
+    return;
+  const std::optional<std::string> record = identity_.next_record(raft_.configuration());
+  if (!record) return;
+  const raft::Proposed proposed = raft_.propose(now(), address_entry(Identity::kKey, *record));
+  if (proposed.status == raft::ProposeStatus::kAccepted)
+    identity_position_ = {proposed.term, proposed.index};
+}
+
+// ---- Who should lead (thesis 3.10) --------------------------------------------------------------
+
+inline Report Driver::own_report() const {
+  return {
+      started_at_ms_, applied_.index(),
+      pace_.is_stalled(now()) || pace_.is_behind(applied_.index().value) || raft_.disk_stalled()};
+}
+
+inline void Driver::send_reports() {
+  if (raft_.is_leader() || is_removed() || now() < next_report_at_ms_) return;
+  next_report_at_ms_ = now() + kReportIntervalMs;
+  if (raft_.leader() != raft::NodeId{}) return send(raft_.leader(), own_report());
+  for (const raft::PeerStatus& peer : raft_.peers()) send(peer.id, own_report());
+}
+
+inline void Driver::take(raft::NodeId from, const Report& report) {
+  peers_.on_report(from.value, report);
+  if (applied_.addresses.contains(from.value) && !applied_.position.configuration.has(from) &&
+      !raft_.configuration().has(from))
+    send(from.value, "", Removal{applied_.position.configuration_index});
+}
+
+// Raft replaces a leader whose disk hangs. This adds a slow disk, and a state machine that hangs. A slow
+// command stalls all members alike, so the time counts only while a follower would do better.
+inline void Driver::give_up_lead_if_unfit() {
+  const bool is_stalled = raft_.is_leader() && pace_.is_stalled(now());
+  const raft::NodeId successor =
+      is_stalled || raft_.disk_is_slow() ? peers_.best_successor_of(raft_) : raft::NodeId{};
+  if (!is_stalled) stuck_ms_ = 0;
+  if (is_stalled && peers_.of(successor.value).report) stuck_ms_ += kTickMs;
+  const bool hangs = stuck_ms_ >= (is_saving_ ? std::max(kMinHungSaveMs, 3 * longest_save_ms_)
+                                              : kRequestTimeoutMs);
+  if (successor == raft::NodeId{} || raft_.transferring() || !(hangs || raft_.disk_is_slow()))
+    return;
+  environment_.log("hands the lead to member " + std::to_string(successor.value) +
+                   ", because its " + (hangs ? "state machine hangs" : "disk is slow"));
+  stuck_ms_ = 0;
+  raft_.transfer_leadership(now(), successor);
+}
+
+inline void Driver::transfer_leadership(MemberId to, OnReply done) {
+  if (stop_reason_) return done(failure(Kind::kStopped, *stop_reason_));
+  if (!raft_.is_leader()) return done(failure(Kind::kNotLeader, "this member does not lead"));
+  if (to == raft_.id().value) return done(Reply(""));
+  if (leader_change_) return done(failure(Kind::kBusy, "another transfer is in progress"));
+  const raft::NodeId target = to == 0 ? peers_.best_successor_of(raft_) : raft::NodeId{to};
+  if (!raft_.configuration().is_voter(target))
+    return done(
+        failure(Kind::kRefused, to == 0 ? "no other voter can lead" : "that member is no voter"));
+  if (const std::string problem = status().followers[target.value].problem; !problem.empty())
+    return done(
+        failure(Kind::kRefused, "member " + std::to_string(to) + " can't lead: " + problem));
+  // The started commands get their replies first, unless that would take long.
+  raft_.transfer_leadership(now(), target, !pace_.is_stalled(now()));
+  leader_change_ = {to, std::move(done), now() + kRequestTimeoutMs};
+}
+
+inline std::optional<Reply> Driver::continue_leader_change() const {
+  const MemberId leader = raft_.leader().value;
+  if (leader != 0 && !raft_.is_leader()) {
+    if (leader_change_->to == 0 || leader_change_->to == leader) return Reply("");
+    return failure(Kind::kNotLeader, "another member has won the election", true);
+  }
+  if (now() < leader_change_->deadline_ms && (leader == 0 || raft_.transferring()))
+    return std::nullopt;
+  return failure(Kind::kTimeout, "no other member has taken the lead in time", true);
 }
 
 // ---- Snapshots (§7) -----------------------------------------------------------------------------
 
-// Replaces the applied part of the log with `state`.
+// The log may grow as large as the last snapshot, so that the cost of snapshots follows that of the log
+// (thesis 5.1.2).
+inline std::size_t Driver::log_bytes_per_snapshot() const {
+  return std::max(environment_.min_log_bytes_per_snapshot,
+                  stored_.snapshot.state ? stored_.snapshot.state->size() : 0);
+}
+
+// Call this while no entries are being applied, so that the state belongs to `applied_`.
+inline void Driver::save_if_due() {
+  if (bytes_since_snapshot_ <= log_bytes_per_snapshot() || raft_.is_installing() || stop_reason_)
+    return;
+  is_saving_ = true;
+  const auto state = std::make_shared<std::string>();
+  run_on_machine([this, state] { *state = environment_.machine.save(); },
+                 [this, state, began_at_ms = now()]() -> std::size_t {
+                   is_saving_ = false;
+                   longest_save_ms_ = std::max(longest_save_ms_, now() - began_at_ms);
+                   compact(state);
+                   return 0;
+                 });
+}
+
+// Replaces the applied part of the log with `state`. A leader keeps entries in memory for a follower
+// that is far behind, because that follower would otherwise need one snapshot after the other.
 inline void Driver::compact(raft::Payload state) {
   raft_.expect_busy_disk(state->size());
   stored_.snapshot = {applied_.position, applied_.addresses, std::move(state)};
-  std::erase_if(stored_.entries,
-                [this](const raft::Entry& entry) { return entry.index <= applied_.index(); });
-  raft_.compacted(applied_.index() + 1);
+  const auto first_kept =
+      std::ranges::upper_bound(stored_.entries, applied_.index(), {}, &raft::Entry::index);
+  compacted_entries_.insert(compacted_entries_.end(), stored_.entries.begin(), first_kept);
+  stored_.entries.erase(stored_.entries.begin(), first_kept);
+  const raft::Index oldest_needed =
+      raft_.is_leader() ? raft_.compactable_index() : applied_.index();
+  std::size_t bytes = 0;
+  for (const raft::Entry& entry : compacted_entries_) bytes += entry.size_bytes();
+  for (; compacted_entries_.size() > 1 &&
+         (compacted_entries_.front().index < oldest_needed || bytes > 7 * log_bytes_per_snapshot());
+       compacted_entries_.pop_front())
+    bytes -= compacted_entries_.front().size_bytes();
+  raft_.compacted(compacted_entries_.front().index + 1);
   bytes_since_snapshot_ = 0;
   has_new_snapshot_ = true;
 }
 
-// Sends one piece. The next follows its receipt, so heartbeats get through between them. The first
-// piece is empty, and only asks where to continue.
-inline void Driver::send_piece(raft::NodeId to, Transfer& transfer) {
-  transfer.deadline_ms = now() + kReceiptTimeoutMs;
-  const raft::Payload state = transfer.snapshot.state;
-  const std::size_t offset = transfer.offset.value_or(0);
-  if (!state || offset > state->size()) return;  // the peer has asked for nonsense
-  Piece piece{transfer.term, transfer.snapshot, offset, state->size()};
-  piece.snapshot.state =
-      std::make_shared<std::string>(*state, offset, transfer.offset ? kPieceBytes : 0);
-  send(to, piece);
-}
-
-inline void Driver::take(raft::NodeId from, const Receipt& receipt) {
-  const auto found = transfers_.find(from);
-  if (found == transfers_.end() || found->second.snapshot.index() != receipt.snapshot_index) return;
-  if (!receipt.next_offset) {
-    transfers_.erase(found);
-    raft_.snapshot_ended(now(), from, receipt.snapshot_index);
-  } else if (std::exchange(found->second.offset, *receipt.next_offset) != *receipt.next_offset) {
-    send_piece(from, found->second);
-  }
-}
-
-// Collects the pieces of a snapshot (Figure 13). After a break, the transfer continues where it was.
 inline void Driver::take(raft::NodeId from, const Piece& piece) {
-  Snapshot snapshot = piece.snapshot;
-  const raft::Message offer{from, raft_.id(), piece.term, raft::InstallSnapshot{snapshot.position}};
-  if (!snapshot.state || !codec_detail::is_valid(offer)) return;
-  raft_.step(now(), offer);
-  if (piece.term != raft_.current_term() || raft_.is_installing()) return;
-  if (!raft_.needs(snapshot.position)) return send(from, Receipt{snapshot.index(), {}});
-  const raft::Position id{piece.term, snapshot.index()};
-  if (std::exchange(incoming_id_, id) != id) incoming_state_.clear();
-  if (piece.offset == incoming_state_.size()) incoming_state_ += *snapshot.state;
-  if (incoming_state_.size() < piece.total_bytes)
-    return send(from, Receipt{snapshot.index(), incoming_state_.size()});
-  snapshot.state = std::make_shared<std::string>(std::exchange(incoming_state_, {}));
+  const std::optional<Snapshot> snapshot = transfers_.take(now(), from, piece);
+  if (!snapshot) return;
   handle_ready();
-  if (raft_.begin_install(now(), snapshot.position)) install(snapshot);
+  if (raft_.begin_install(now(), snapshot->position)) install(*snapshot);
 }
 
 // Loads a snapshot of the leader. write_to_disk() then stores it, and tells Raft.
 inline void Driver::install(const Snapshot& snapshot) {
   environment_.log("installs a snapshot up to entry " + std::to_string(snapshot.index().value));
-  environment_.machine_worker(
-      [&machine = environment_.machine, snapshot] { machine.load(*snapshot.state); },
-      [this, snapshot] {
+  run_on_machine(
+      [this, snapshot] { environment_.machine.load(*snapshot.state); },
+      [this, snapshot]() -> std::size_t {
         applied_ = {snapshot.position, snapshot.addresses, nullptr};
+        identity_.learn(address_of(Identity::kKey), true);
         stored_.entries.clear();
+        compacted_entries_ = {
+            {snapshot.position.last_included_term, snapshot.index(), {}, nullptr}};
         compact(snapshot.state);
-        while (!proposals_.empty())  // the snapshot does not say which of them it contains
-          proposals_.extract(proposals_.begin())
-              .mapped()
-              .done(failure(Kind::kNotLeader, "this member no longer leads", true));
+        while (!open_.proposals.empty())  // the snapshot does not say which of them it contains
+          open_.take_proposal().done(
+              failure(Kind::kNotLeader, "this member no longer leads", true));
+        return 0;
       });
 }
 

@@ -1,11 +1,14 @@
 // service.hpp with real threads, files and sockets. tests/service runs it in processes.
+#include <fcntl.h>
+
 #include <future>
 #include <mutex>
+#include <set>
 
 #include "seshat/service.hpp"
 #include "support/catch.hpp"
 #include "support/eventually.hpp"
-#include "support/service_member.hpp"
+#include "support/service_journal.hpp"
 #include "support/sockets.hpp"
 #include "support/temporary_dir.hpp"
 
@@ -21,7 +24,8 @@ struct Site {
       const std::lock_guard lock(mutex);
       log += line;
     };
-    auto opened = Node::open({id, dir.path(), founders, address()}, journal, std::move(parts));
+    auto opened =
+        Node::open({id, dir.path(), founders, address(), initial_state}, journal, std::move(parts));
     if (!opened) return opened.error().text;
     node = std::move(*opened);
     return "";
@@ -38,6 +42,7 @@ struct Site {
 
   tests::ReservedPort port;
   tests::TemporaryDir dir;
+  std::optional<std::string> initial_state;
   Journal journal;
   std::mutex mutex;
   std::string log;
@@ -110,6 +115,48 @@ TEST_CASE("closing a service answers each open request once", "[service]") {
   site.node->propose("x", for_ever);
   site.node.reset();
   CHECK(reply_count == 1000);
+}
+
+TEST_CASE("a backup is restored only into an empty folder", "[service]") {
+  Site old, fresh;
+  REQUIRE((old.open(1, {{1, old.address()}}).empty() && old.node->propose("a")));
+  old.initial_state = fresh.initial_state = *old.node->read([&] { return old.journal.save(); });
+  CHECK(old.open(1, {{1, old.address()}}).ends_with("a new group needs empty folders"));
+  for (const char* offset : {"1", "2"}) {
+    REQUIRE(fresh.open(1, {{1, fresh.address()}}).empty());
+    CHECK(*fresh.node->propose("b") == offset);
+  }
+}
+
+TEST_CASE("a second process with a member's id stops, and takes nothing from that member",
+          "[service]") {
+  Site first, second, twin;
+  const Members founders = {{1, first.address()}, {2, second.address()}};
+  REQUIRE((first.open(1, founders) + second.open(2, founders)).empty());
+  REQUIRE(tests::eventually(
+      [&] { return first.node->transfer_leadership(1) || second.node->transfer_leadership(1); }));
+  REQUIRE((first.node->propose("a") && first.node->propose("b")));
+  REQUIRE(twin.open(2, founders).empty());
+  CHECK(twin.logs("stops: member 1 knows member 2 with another folder"));
+  CHECK(first.logs("a process with the id 2 can't take part"));
+  CHECK(first.node->propose("c"));
+  CHECK(tests::eventually([&] { return *second.node->read_stale(second.text()) == "abc"; }));
+}
+
+TEST_CASE("a child program inherits nothing of a service", "[service]") {
+  const auto inheritable = [] {
+    std::set<int> descriptors;
+    for (int descriptor = 0; descriptor < 1024; ++descriptor) {
+      if (::fcntl(descriptor, F_GETFD) == 0) descriptors.insert(descriptor);
+    }
+    return descriptors;
+  };
+  Site first, second;
+  const std::set<int> before = inheritable();
+  const Members founders = {{1, first.address()}};
+  REQUIRE((first.open(1, founders) + second.open(2, founders)).empty());
+  REQUIRE(first.node->add_member(2, second.address()));
+  CHECK(inheritable() == before);
 }
 
 }  // namespace seshat::service::test::node_test
