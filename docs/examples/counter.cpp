@@ -15,13 +15,20 @@ struct Counter : service::StateMachine {
   void load(std::string_view state) override { value = std::stol(std::string(state)); }
 } counter;
 
-void run(service::Node& node, std::span<const std::string_view> words, service::OnReply done) {
-  if (words[0] == "incr") return node.propose("incr", done);
-  if (words[0] == "get") return node.read([] { return std::to_string(counter.value); }, done);
+std::unique_ptr<service::Node> node;
+
+void run(std::span<const std::string_view> words, service::OnReply done) {
+  if (!node)
+    return done(service::Failure{service::Failure::Kind::kStopped, "closed; nothing was done"});
+  const auto value = [] { return std::to_string(counter.value); };
+  if (words[0] == "incr") return node->propose("incr", done);
+  if (words[0] == "get") return node->read(value, done);
+  if (words[0] == "peek") return node->read_stale(value, done);
   const auto id = parse_number<service::MemberId>(words.size() > 1 ? words[1] : "");
-  if (words[0] == "add" && id) return node.add_member(*id, std::string(words.back()), done);
-  if (words[0] == "remove" && id) return node.remove_member(*id, done);
-  done({"try incr, get, add ID ADDRESS, or remove ID"});
+  if (words[0] == "add" && id) return node->add_member(*id, std::string(words.back()), done);
+  if (words[0] == "remove" && id) return node->remove_member(*id, done);
+  if (words[0] == "lead" && id) return node->transfer_leadership(*id, done);
+  done({"try incr, get, peek, add ID ADDRESS, remove ID, or lead ID"});
 }
 
 struct Client {
@@ -31,16 +38,23 @@ struct Client {
   std::string in, out;
 };
 
-void serve(service::Node& node, std::shared_ptr<Client> client, asio::error_code error = {}) {
-  const auto next = [&node, client](asio::error_code e, size_t) { serve(node, client, e); };
+void serve(std::shared_ptr<Client> client, asio::error_code error = {}) {
+  const auto next = [client](asio::error_code e, size_t) { serve(client, e); };
   const resp::Status status = client->parser.parse(client->in.erase(0, client->parser.consumed()));
   if (error || status == resp::Status::kError) return;
   if (status != resp::Status::kComplete)
     return async_read(client->socket, asio::dynamic_buffer(client->in), asio::transfer_at_least(1),
                       next);
-  run(node, client->parser.args(), [client, next](service::Reply reply) {
+  run(client->parser.args(), [client, next](service::Reply reply) {
     client->out = (reply ? "+" + *reply : "-" + reply.error().text) + "\r\n";
     async_write(client->socket, asio::buffer(client->out), next);
+  });
+}
+
+void accept(tcp::acceptor& clients) {
+  clients.async_accept([&clients](asio::error_code error, tcp::socket socket) {
+    if (!error) serve(std::make_shared<Client>(std::move(socket)));
+    accept(clients);
   });
 }
 
@@ -50,9 +64,14 @@ int main(int argc, char** argv) {
                                  .folder = std::string("data-") + argv[1],
                                  .founders = {{1, argv[3]}, {2, argv[4]}, {3, argv[5]}},
                                  .address = argc > 6 ? argv[6] : ""};
-  const auto node = service::Node::open(options, counter);
-  if (!node) return std::cerr << node.error().text << '\n', 1;
-  asio::thread_pool io(1);
+  auto opened = service::Node::open(options, counter);
+  if (!opened) return std::cerr << opened.error().text << '\n', 1;
+  node = std::move(*opened);
+  asio::io_context io;
   tcp::acceptor clients(io, tcp::endpoint(asio::ip::address_v4::loopback(), std::stoi(argv[2])));
-  for (;;) serve(**node, std::make_shared<Client>(clients.accept()));
+  accept(clients);
+  asio::signal_set signals(io, SIGINT, SIGTERM);
+  signals.async_wait([](asio::error_code, int) { node.reset(); });  // a leader hands over first
+  while (node) io.run_one();
+  io.run_for(std::chrono::milliseconds(200));  // so that each client gets its last reply
 }

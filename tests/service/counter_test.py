@@ -50,6 +50,18 @@ def test_the_code_of_the_pages_compiles_and_counts(folder):
     assert [subprocess.check_output([folder / "main"], cwd=folder, text=True, timeout=60) for _ in range(2)] == ["1\n", "2\n"]
 
 
+@pytest.mark.long
+def test_the_exercise_of_lesson_11_needs_all_three_fixes(folder):
+    fixes = [("io(self.tickets)", "io(self.tickets, self.sold_count)"), ("std::unordered_map<", "std::map<"), ("std::time(nullptr)", "0")]
+    for chosen in [*itertools.combinations(fixes, 2), fixes]:
+        source = (ROOT / "docs/learn/exercises/lottery.cpp").read_text()
+        for old, new in chosen:
+            source = source.replace(old, new)
+        subprocess.run(["c++", "-std=c++20", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
+        output = subprocess.run([folder / "main"], capture_output=True, text=True, timeout=300, check=False).stdout
+        assert output == "All members agree.\n" if chosen == fixes else re.match(r"seed \d+, after command \d+", output)
+
+
 def test_the_commands_of_the_page_start_a_group(program, folder, cleanup):
     shutil.copy(program, folder)
     ports = {f"{kind}00{number}": str(free_port()) for kind in "67" for number in "123"}
@@ -185,6 +197,98 @@ def test_the_counter_is_linearizable_through_faults(network, program, rounds):  
         clients.await_increments(500)
     print(f"{len(clients.calls)} calls, {sum(call.value is None for call in clients.calls)} of unknown outcome")
     assert violation(clients.calls) is None
+
+
+class LocalGroup:
+    """Three counters on loopback, and eight clients that increment."""
+
+    def __init__(self, program, folder, cleanup):
+        self.ports, addresses = [free_port() for _ in range(3)], [f"127.0.0.1:{free_port()}" for _ in range(3)]
+        self.members = [cleanup.enter_context(Process([program, id_, port, *addresses], folder / f"{id_}.log", cwd=folder))
+                        for id_, port in enumerate(self.ports, 1)]  # fmt: skip
+        self.values, self.times, self.doubts, self.done = [], [], [], threading.Event()
+        threads = cleanup.enter_context(ThreadPoolExecutor(8))
+        cleanup.callback(self.done.set)
+        self.clients = [threads.submit(self._increment) for _ in range(8)]
+
+    def _increment(self):
+        for port in itertools.takewhile(lambda _: not self.done.is_set(), itertools.cycle(self.ports)):
+            with contextlib.suppress(OSError), contextlib.closing(Connection(port)) as connection:
+                while not self.done.is_set() and (reply := connection.call("incr"))[0] == "+":
+                    self.values.append(int(reply[1]))
+                    self.times.append(time.monotonic())
+                if not self.done.is_set() and reply[0] == "-" and not reply[1].endswith(b"nothing was done"):
+                    self.doubts.append(reply[1])
+
+    def ask(self, member, *command):
+        with contextlib.suppress(OSError), contextlib.closing(Connection(self.ports[self.members.index(member)])) as connection:
+            return connection.call(*command)
+        return None, None
+
+    def leader(self):
+        leader = eventually(lambda: next((member for member in self.members if self.ask(member, "get")[0] == "+"), None))
+        assert leader
+        return leader
+
+    def await_progress(self):
+        count = len(self.values)
+        assert eventually(lambda: len(self.values) > count + 200)
+
+    def restart(self, member, program, how=signal.SIGTERM):
+        """Returns the longest time without a reply, in seconds."""
+        self.await_progress()
+        first = len(self.times) - 1
+        member.process.send_signal(how)
+        member.process.wait(30)
+        member.command[0] = program
+        member.start()
+        self.await_progress()
+        return max(after - before for before, after in itertools.pairwise(sorted(self.times[first:])))
+
+    def await_copy(self, member):
+        goal = max(self.values)
+        assert eventually(lambda: (reply := self.ask(member, "peek"))[0] == "+" and int(reply[1]) >= goal)
+
+    def stop_clients(self):
+        """Returns the counter's value."""
+        self.done.set()
+        for client in self.clients:
+            client.result()
+        return int(self.ask(self.leader(), "get")[1])
+
+
+def test_a_rolling_restart_needs_no_election_timeout_and_leaves_no_doubt(program, folder, cleanup):
+    group, pauses = LocalGroup(program, folder, cleanup), []
+    group.await_progress()
+    for _ in range(5):
+        leader = group.leader()
+        pauses.append(group.restart(leader, program))
+        group.await_copy(leader)
+    print("pauses in ms:", [round(1000 * pause) for pause in pauses])
+    assert (group.stop_clients(), group.doubts) == (len(group.values), [])
+    assert sorted(pauses)[2] < 0.3  # a follower waits that long before it replaces a dead leader
+
+
+@pytest.mark.long
+def test_members_of_release_1_2_are_upgraded_one_by_one(program, folder, cleanup):
+    """each of them comes back through a snapshot, and both releases lead"""
+    (old := folder / "old").mkdir()
+    commit = subprocess.check_output(["git", "log", "-1", "--format=%p", "-Gdefine SESHAT_VERSION_MAJOR", "include/seshat/version.hpp"], cwd=ROOT, text=True)
+    subprocess.run(["tar", "-x"], input=subprocess.check_output(["git", "archive", commit.strip(), "include", "docs/examples"], cwd=ROOT), cwd=old, check=True)
+    subprocess.run(["sh", "-ec", BUILD_COMMANDS], cwd=old, env=os.environ | {"SESHAT": str(old)}, check=True)
+    group, leading_programs = LocalGroup(old / "counter", folder, cleanup), set()
+    for member in group.members:
+        group.await_progress()
+        member.kill()
+        assert eventually(lambda goal=len(group.values) + 5 * CALLS_PER_SNAPSHOT: len(group.values) > goal, 300)
+        group.restart(member, program)
+        group.await_copy(member)
+        assert "installs a snapshot" in member.log.read_text()
+        for _ in range(4):
+            leading_programs.add((leader := group.leader()).command[0])
+            group.restart(leader, leader.command[0], signal.SIGKILL)
+    assert group.stop_clients() >= len(set(group.values)) == len(group.values)
+    assert len(leading_programs) == 2 and not any("WARNING" in member.log.read_text() for member in group.members)
 
 
 def test_the_leader_finds_a_restarted_member_without_dns(network, program):  # noqa: F811
