@@ -180,7 +180,7 @@ class Driver {
   std::uint64_t close_by_ms_ = 0;
 
   // The state machine. Its thread reads the two atomics, and ends a batch early if one is set.
-  Pace pace_{raft_.commit_index().value};
+  Pace pace_;
   std::atomic<bool> has_ticked_ = false;
   std::atomic<bool> has_stopped_ = false;
   std::uint64_t stuck_ms_ = 0;  // how long its current call has run while a follower was free
@@ -299,7 +299,7 @@ inline void Driver::tick() {
   if (stop_reason_) return;
   has_ticked_ = true;
   raft_.tick(now());
-  pace_.tick(now(), std::max(raft_.commit_index(), raft_.leader_commit_index()).value);
+  peers_.tick(now(), applied_.index());
   fail_late_requests();
   transfers_.tick(now());
   send_reports();
@@ -402,7 +402,7 @@ inline void Driver::work() {
   // A callback may add requests. Those wait for the next call.
   for (auto count = open_.waiting.size(); count > 0 && can_start_request(); --count)
     start(open_.take_waiting());
-  pace_.on_demand(unapplied_count() + open_.waiting.size());
+  pace_.on_started(now(), unapplied_count());
   record_identity();
   if (change_) continue_member_change();
   if (const std::optional<Reply> reply = leader_change_ ? continue_leader_change() : std::nullopt)
@@ -716,9 +716,7 @@ inline void Driver::record_identity() {
 // ---- Who should lead (thesis 3.10) --------------------------------------------------------------
 
 inline Report Driver::own_report() const {
-  return {
-      started_at_ms_, applied_.index(),
-      pace_.is_stalled(now()) || pace_.is_behind(applied_.index().value) || raft_.disk_stalled()};
+  return {started_at_ms_, applied_.index(), pace_.is_stalled(now()) || raft_.disk_stalled()};
 }
 
 inline void Driver::send_reports() {
@@ -742,11 +740,13 @@ inline void Driver::give_up_lead_if_unfit() {
   const raft::NodeId successor =
       is_stalled || raft_.disk_is_slow() ? peers_.best_successor_of(raft_) : raft::NodeId{};
   if (!is_stalled) stuck_ms_ = 0;
-  if (is_stalled && peers_.of(successor.value).report) stuck_ms_ += kTickMs;
+  const std::optional<Report> report = peers_.of(successor.value).report;
+  const bool is_free = successor != raft::NodeId{} && !(report && report->is_stalled);
+  if (is_stalled && is_free && report && report->applied_index >= applied_.index())
+    stuck_ms_ += kTickMs;
   const bool hangs = stuck_ms_ >= (is_saving_ ? std::max(kMinHungSaveMs, 3 * longest_save_ms_)
                                               : kRequestTimeoutMs);
-  if (successor == raft::NodeId{} || raft_.transferring() || !(hangs || raft_.disk_is_slow()))
-    return;
+  if (!is_free || raft_.transferring() || !(hangs || raft_.disk_is_slow())) return;
   environment_.log("hands the lead to member " + std::to_string(successor.value) +
                    ", because its " + (hangs ? "state machine hangs" : "disk is slow"));
   stuck_ms_ = 0;
@@ -762,7 +762,8 @@ inline void Driver::transfer_leadership(MemberId to, OnReply done) {
   if (!raft_.configuration().is_voter(target))
     return done(
         failure(Kind::kRefused, to == 0 ? "no other voter can lead" : "that member is no voter"));
-  if (const std::string problem = status().followers[target.value].problem; !problem.empty())
+  if (const std::string problem = status().followers[target.value].problem;
+      to != 0 && !problem.empty())
     return done(
         failure(Kind::kRefused, "member " + std::to_string(to) + " can't lead: " + problem));
   // The started commands get their replies first, unless that would take long.

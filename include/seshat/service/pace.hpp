@@ -11,7 +11,6 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <utility>
 
 namespace seshat::service {
 
@@ -19,10 +18,6 @@ class Pace {
  public:
   // The state machine should finish all started requests within this time.
   static constexpr std::uint64_t kMaxBacklogMs = 500;
-
-  // `commit_index` is that of the log at the start.
-  explicit Pace(std::uint64_t commit_index)
-      : due_index_(commit_index), next_due_index_(commit_index) {}
 
   void on_job_queued(std::uint64_t now_ms) {
     if (job_count_++ == 0) job_began_at_ms_ = now_ms;
@@ -33,29 +28,17 @@ class Pace {
     if (request_count != 0) sample_ms_ += now_ms - job_began_at_ms_;
     sample_count_ += request_count;
     job_began_at_ms_ = now_ms;
-    if (sample_count_ < window_ && sample_ms_ < kMaxSampleMs) return;
-    window_ = std::clamp<std::size_t>(
-        sample_count_ * kMaxBacklogMs / std::max<std::uint64_t>(sample_ms_, 1), 1, kMaxWindow);
-    sample_count_ = sample_ms_ = 0;
+    if (sample_count_ >= window_ || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
   }
-  // `demand` is the number of commands that wait or have started. A burst may cost more than the
-  // commands before it, so it begins with a small window, and its own first commands are the sample.
-  void on_demand(std::size_t demand) {
-    if (demand == 0) sample_count_ = sample_ms_ = 0;
-    peak_demand_ = std::max(peak_demand_, demand);
-  }
-  // `commit_index` is the highest that this member has heard of.
-  void tick(std::uint64_t now_ms, std::uint64_t commit_index) {
-    if (now_ms < next_period_at_ms_) return;
-    next_period_at_ms_ = now_ms + kMaxBacklogMs;
-    window_ = std::min(window_, std::max(kFirstWindow, 2 * std::exchange(peak_demand_, 0)));
-    due_index_ = std::exchange(next_due_index_, commit_index);
+  // Call this after starting commands. Those of an earlier burst say little about the next one.
+  void on_started(std::uint64_t now_ms, std::size_t started_count) {
+    if (started_count == 0) begin_sample(now_ms);
+    peak_count_ = std::max(peak_count_, started_count);
+    if (2 * started_count >= window_) last_used_at_ms_ = now_ms;
+    if (now_ms - last_used_at_ms_ >= kMaxBacklogMs)
+      window_ = std::max(std::min(window_, kFirstWindow), 2 * started_count);
   }
 
-  // Returns whether the state machine lacks entries that were committed over kMaxBacklogMs ago.
-  [[nodiscard]] bool is_behind(std::uint64_t applied_index) const {
-    return applied_index < due_index_;
-  }
   [[nodiscard]] bool is_busy() const { return job_count_ != 0; }
   [[nodiscard]] std::uint64_t current_job_ms(std::uint64_t now_ms) const {
     return is_busy() ? now_ms - job_began_at_ms_ : 0;
@@ -74,15 +57,33 @@ class Pace {
   static constexpr std::size_t kMaxWindow = 10'000;
   static constexpr std::uint64_t kMaxSampleMs = 100;
 
-  std::size_t window_ = kFirstWindow;  // how many commands took kMaxBacklogMs, by the last sample
+  void begin_sample(std::uint64_t now_ms) {
+    sample_count_ = peak_count_ = sample_ms_ = 0;
+    sample_began_at_ms_ = now_ms;
+  }
+  // The next commands may be slower, so the window grows in steps. But each step takes a commit. If
+  // commits are slow, the waiting commands would time out during the steps.
+  void end_sample(std::uint64_t now_ms) {
+    const bool are_steps_slow =
+        peak_count_ >= window_ && now_ms - sample_began_at_ms_ >= kMaxBacklogMs / 2;
+    const std::size_t limit =
+        are_steps_slow ? kMaxWindow : std::clamp(4 * peak_count_, kFirstWindow, kMaxWindow);
+    window_ = std::clamp<std::size_t>(
+        sample_count_ * kMaxBacklogMs / std::max<std::uint64_t>(sample_ms_, 1), 1, limit);
+    last_used_at_ms_ = now_ms;
+    begin_sample(now_ms);
+  }
+
+  std::size_t window_ = kFirstWindow;  // how many commands may have started without having run
+  std::uint64_t last_used_at_ms_ = 0;  // a window shrinks if half of it stays free
   std::size_t job_count_ = 0;
   std::uint64_t job_began_at_ms_ = 0;
+
+  // The sample: some commands, their time in apply(), and the most that had started at once.
   std::size_t sample_count_ = 0;
   std::uint64_t sample_ms_ = 0;
-  std::uint64_t next_period_at_ms_ = 0;
-  std::size_t peak_demand_ = 0;  // in this period
-  std::uint64_t due_index_;
-  std::uint64_t next_due_index_;
+  std::size_t peak_count_ = 0;
+  std::uint64_t sample_began_at_ms_ = 0;
 };
 
 }  // namespace seshat::service

@@ -43,7 +43,7 @@ struct Receipt {
 struct Report {
   std::uint64_t started_at_ms = 0;  // tells two processes apart
   raft::Index applied_index;
-  bool is_stalled = false;  // its disk or its state machine is stalled, or that is far behind
+  bool is_stalled = false;  // its state machine or its disk
   static void fields(auto& self, auto& io) {
     io(self.started_at_ms, self.applied_index, self.is_stalled);
   }

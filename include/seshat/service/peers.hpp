@@ -8,6 +8,7 @@
 #define SESHAT_SERVICE_PEERS_HPP
 
 #include <algorithm>
+#include <array>
 #include <cstdint>
 #include <functional>
 #include <map>
@@ -34,6 +35,11 @@ class Peers {
 
   explicit Peers(std::function<void(const std::string&)> log) : log_(std::move(log)) {}
 
+  void tick(std::uint64_t now_ms, raft::Index applied_index) {
+    if (now_ms < next_period_at_ms_) return;
+    next_period_at_ms_ = now_ms + 500;
+    recent_index_ = std::exchange(next_recent_index_, applied_index);
+  }
   void on_packet(MemberId from) {
     Peer& peer = peers_[from];
     peer.last_packet_number = ++packet_count_;
@@ -77,17 +83,22 @@ class Peers {
     }
     return followers;
   }
-  // Returns the voter without a problem that has stored most, or 0. In a tie, the last one heard wins.
+  // Returns the running voter that has applied most, or 0. Reports are not new, so at first all that have
+  // reached recent_index_ count as equal. A stall ends sooner than a long replay, so it comes second.
   [[nodiscard]] raft::NodeId best_successor_of(const raft::Raft& leader) const {
     raft::NodeId best;
-    std::pair<std::uint64_t, std::uint64_t> best_progress;
-    for (const auto& [id, follower] : followers_of(leader)) {
-      const std::pair progress(follower.stored_index, of(id).last_packet_number);
-      const bool will_vote =
-          std::ranges::count(leader.configuration().voters, raft::NodeId{id}) != 0;
-      if (!will_vote || !follower.problem.empty() || progress <= best_progress) continue;
-      best = {id};
-      best_progress = progress;
+    std::array<std::uint64_t, 5> best_rank{};
+    for (const raft::PeerStatus& status : leader.peers()) {
+      const Peer peer = of(status.id.value);
+      const Report report = peer.report.value_or(Report{});
+      const std::array<std::uint64_t, 5> rank{std::min(report.applied_index, recent_index_).value,
+                                              report.is_stalled ? 0U : 1U, status.match_index.value,
+                                              report.applied_index.value, peer.last_packet_number};
+      const bool will_vote = std::ranges::count(leader.configuration().voters, status.id) != 0;
+      if (!will_vote || !status.reachable || !peer.unreachable_reason.empty() || rank <= best_rank)
+        continue;
+      best = status.id;
+      best_rank = rank;
     }
     return best;
   }
@@ -99,9 +110,8 @@ class Peers {
   }
   [[nodiscard]] static std::string problem_of(const Peer& peer, bool answers) {
     if (answers && peer.unreachable_reason.empty())
-      return peer.report && peer.report->is_stalled
-                 ? "its state machine or its disk is stalled, or far behind"
-                 : "";
+      return peer.report && peer.report->is_stalled ? "its state machine or its disk is stalled"
+                                                    : "";
     if (peer.is_refused) return peer.refusal_reason;
     return peer.unreachable_reason.empty() ? "it does not answer" : peer.unreachable_reason;
   }
@@ -109,6 +119,9 @@ class Peers {
   std::function<void(const std::string&)> log_;
   std::map<MemberId, Peer> peers_;
   std::uint64_t packet_count_ = 0;
+  raft::Index recent_index_;  // what this member had applied 0.5 to 1 s ago
+  raft::Index next_recent_index_;
+  std::uint64_t next_period_at_ms_ = 0;
 };
 
 }  // namespace seshat::service

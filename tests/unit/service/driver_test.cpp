@@ -160,7 +160,7 @@ TEST_CASE("commands that arrive during a sync share the next one, up to a bound"
   }
   for (int i = 0; i < 100; ++i) member.run(static_cast<Member::Thread>(i % 3));
   CHECK(success_count == kMaxOpenRequests);
-  CHECK(member.disk.append_count <= 4);  // the first commands are a sample for pace.hpp
+  CHECK(member.disk.append_count <= 12);  // the window of pace.hpp grows in steps
 }
 
 TEST_CASE("a member whose disk fails stops, and the others continue", "[service]") {
@@ -392,6 +392,21 @@ TEST_CASE("a slow state machine refuses commands that it can't run in time", "[s
   CHECK((success_count > 300 && early_refusal_count > 10 * success_count));
 }
 
+TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
+  Group group;
+  Member& leader = group.settle();
+  std::size_t success_count = 0;
+  for (int i = 0; i < 5'000; ++i)
+    leader.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
+  for (int i = 1; i < 240; ++i, group.step()) {
+    for (Member& member : group.members) {
+      member.stalled_until_ms[Member::kDisk] = kForEver;
+      if (i % 32 == 0) member.run(Member::kDisk);
+    }
+  }
+  CHECK(success_count == 5'000);
+}
+
 TEST_CASE("slow queries and slow commands share the state machine", "[service]") {
   Member member(1, {{1, "a"}}, make_journal);
   const auto take_a_tick = journal_of(member).on_apply = [&] {
@@ -571,7 +586,10 @@ TEST_CASE("a leader does not hand over to a follower that still replays its log"
   Member& replaying = group.follower(GENERATE(1, 2));
   replaying.restart();
   replaying.stalled_until_ms[Member::kMachine] = kForEver;
-  group.run_for(300);
+  Member& busy = group.members[5 - leader.id - replaying.id];
+  busy.stalled_until_ms[Member::kMachine] = busy.now_ms + 1'000;
+  busy.driver->read_stale([] { return ""; }, [](const Reply&) {});
+  group.run_for(GENERATE(300, 800));
   leader.driver->transfer_leadership(0, group.keep_reply());
   REQUIRE(group.reply());
   CHECK(leader.driver->status().leader != replaying.id);
