@@ -123,8 +123,8 @@ class IdentityCheck {
   std::uint64_t folder_id_;
   Identity committed_;
   std::map<MemberId, std::uint64_t> folder_ids_;  // from the log, committed or not
-  std::map<MemberId, std::uint64_t>
-      heard_folder_ids_;               // from accepted packets; 0 unless this member led
+  // From accepted packets. The id is 0 unless this member led, because only a leader records it.
+  std::map<MemberId, std::uint64_t> heard_folder_ids_;
   std::set<MemberId> members_of_1_2_;  // they have acknowledged entries without an envelope
   std::set<MemberId> refused_;         // their last packet was refused
 };

@@ -89,9 +89,10 @@ struct OpenRequests {
       take_proposal().done(failure(true));
     while (!reads.empty() && is_old(reads.begin()->second)) take_read().done(failure(false));
     while (!waiting.empty() && is_old(waiting.front())) take_waiting().done(failure(false));
-    for (std::size_t i = 0, count = queries.size(); i < count; ++i) {  // a callback may add more
-      if (is_old(queries[i]->request) && !queries[i]->is_taken.exchange(true))
-        std::exchange(queries[i]->request.done, {})(failure(false));
+    for (const std::shared_ptr<QueuedQuery>& query :
+         std::deque(queries)) {  // a callback may add more
+      if (is_old(query->request) && !query->is_taken.exchange(true))
+        std::exchange(query->request.done, {})(failure(false));
     }
   }
 

@@ -307,7 +307,7 @@ class CheckedMachine final : public StateMachine {
   }
   // The history keeps this for each command, so it has only a checksum for the rest of a large state.
   [[nodiscard]] std::string state() const {
-    const std::string state = guarded("save()", [&] {
+    std::string state = guarded("save()", [&] {
       return simulation_.describe ? simulation_.describe(*machine_) : machine_->save();
     });
     if (state.size() <= kKeptStateBytes) return state;
