@@ -106,3 +106,4 @@ def use_the_administrator(reader):
     reader.run(f"{PSQL} -U shop -Atc \"SELECT seshat.get('none') IS NULL\"", env={"PGPASSWORD": "mine"}, prints=r"\At$")
     reader.run(f"{PSQL} -U app -c 'CREATE TABLE mine ()'", env={"PGPASSWORD": "mine"})
     reader.type("seshat sql reader", {"NAME": "report", "DATABASE": "shop"}, prints='CREATE USER "report"', exit_code=1)
+    reader.type("seshat sql keys", {"NAME": "shop"}, prints='REVOKE seshat_keys FROM "shop"', exit_code=1)
