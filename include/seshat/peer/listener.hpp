@@ -30,6 +30,7 @@
 #include "seshat/base/random.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/format/records.hpp"
+#include "seshat/peer/call.hpp"
 #include "seshat/peer/credentials.hpp"
 #include "seshat/peer/grpc_log.hpp"
 #include "seshat/peer/incoming.hpp"

@@ -22,6 +22,7 @@
 #include <charconv>
 #include <cstddef>
 #include <cstdint>
+#include <initializer_list>
 #include <limits>
 #include <lua.hpp>
 #include <optional>
