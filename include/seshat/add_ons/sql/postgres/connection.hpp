@@ -160,6 +160,7 @@ class Connection {
     std::string database = "postgres";
     bool is_for_replication = false;
     std::chrono::milliseconds timeout = {};  // timeout for each answer; 0: none
+    std::string_view setup_sql = {};         // runs after the login, and must succeed
   };
 
   // Connects as the superuser. Overrides any session defaults that others have set.
@@ -183,9 +184,11 @@ class Connection {
           "SELECT set_config(name, boot_val, false) FROM pg_show_all_settings() WHERE source IN "
           "('global', 'database', 'user', 'database user')");
     }
+    connection->socket().set_timeout(options.timeout);
+    if (startup_result && !options.setup_sql.empty())
+      startup_result = connection->query(options.setup_sql);
     if (sqlstate_out != nullptr) *sqlstate_out = connection->sqlstate();
     if (!startup_result) return startup_result.error();
-    connection->socket().set_timeout(options.timeout);
     return connection;
   }
   explicit Connection(std::shared_ptr<Socket> socket) : socket_(std::move(socket)) {}

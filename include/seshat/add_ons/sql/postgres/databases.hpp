@@ -27,14 +27,9 @@ namespace seshat::postgres {
 // statements wait only briefly for locks.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_control_connection(
     const PostgresHome& home, std::string* sqlstate_out = nullptr) {
-  auto control_connection =
-      Connection::open(home, {.timeout = std::chrono::seconds(15)}, sqlstate_out);
-  if (!control_connection) return control_connection;
-  if (Result<void> result =
-          (*control_connection)->execute("SET synchronous_commit = local; SET lock_timeout = '2s'");
-      !result)
-    return result.error();
-  return control_connection;
+  constexpr std::string_view kSetupSql = "SET synchronous_commit = local; SET lock_timeout = '2s'";
+  return Connection::open(home, {.timeout = std::chrono::seconds(15), .setup_sql = kSetupSql},
+                          sqlstate_out);
 }
 
 // Connects to the database `oid`, whatever `options` names. Returns null if it was dropped. If the

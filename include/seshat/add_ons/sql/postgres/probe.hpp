@@ -72,13 +72,9 @@ class HealthProbe {
     connect_timer_.begin(clock_.now_ms(), "it takes no new connections");
     lock.unlock();
     std::string sqlstate;
-    auto connection = Connection::open(home_, {.timeout = std::chrono::seconds(15)}, &sqlstate);
-    if (const Result<void> shared_memory_check =
-            connection ? (*connection)->execute(kSharedMemoryCheckQuery) : Result<void>();
-        !shared_memory_check) {
-      sqlstate = (*connection)->sqlstate();
-      connection = shared_memory_check.error();
-    }
+    const auto connection = Connection::open(
+        home_, {.timeout = std::chrono::seconds(15), .setup_sql = kSharedMemoryCheckQuery},
+        &sqlstate);
     lock.lock();
     is_lock_table_full_ = sqlstate == "53200";
     if (connection || is_resource_error(sqlstate)) connect_timer_ = {};

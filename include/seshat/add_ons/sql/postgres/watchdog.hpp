@@ -229,10 +229,9 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
 
   [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
     if (!connection_) {
-      auto opened = Connection::open(home_, {.timeout = std::chrono::seconds(5)});
-      const Result<void> catalogs_locked =
-          opened ? (*opened)->execute(kLockCatalogsSql) : opened.error();
-      if (!catalogs_locked) return catalogs_locked.error();
+      auto opened = Connection::open(
+          home_, {.timeout = std::chrono::seconds(5), .setup_sql = kLockCatalogsSql});
+      if (!opened) return opened.error();
       connection_ = *std::move(opened);
     }
     auto rows = connection_->query(query);
