@@ -13,7 +13,6 @@
 
 #include <atomic>
 #include <chrono>
-#include <condition_variable>
 #include <cstdint>
 #include <functional>
 #include <list>
@@ -49,6 +48,7 @@
 #include "seshat/base/thread.hpp"
 #include "seshat/base/thread_pool.hpp"
 #include "seshat/base/timeouts.hpp"
+#include "seshat/base/wakeup.hpp"
 
 namespace seshat::sql_server {
 
@@ -95,10 +95,7 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   static constexpr std::chrono::milliseconds kMaxSupervisorStepInterval{100};
 
   // ---- sql::RaftGroup::Listener
-  void on_view_changed() override {
-    const std::lock_guard lock(supervisor_mutex_);
-    if (!std::exchange(needs_supervisor_step_, true)) supervisor_wakeup_.notify_one();
-  }
+  void on_view_changed() override { supervisor_wakeup_.wake(); }
   // Handles a message from the SQL service of another node.
   void on_message(NodeId from, const EncodedMessage& encoded_message) override {
     if (sql::PostgresReport report; encoded_message.kind == EncodedMessageKind::kSqlReport) {
@@ -135,8 +132,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     const std::lock_guard lock(supervisor_mutex_);
     report ? peer_reports_.record_report(node, *report, clock_.now_ms())
            : peer_reports_.on_node_disconnected(node);
-    needs_supervisor_step_ = has_new_reports_ = true;
-    supervisor_wakeup_.notify_one();
+    has_new_reports_ = true;
+    supervisor_wakeup_.wake();
   }
 
   // ---- The supervisor thread
@@ -207,13 +204,12 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
   std::string last_logged_problem_;
   bool has_logged_readiness_ = false;
 
-  std::mutex supervisor_mutex_;  // guards the next four members
+  std::mutex supervisor_mutex_;  // guards the next two members
   sql::PostgresReportTable peer_reports_;
   bool has_new_reports_ = false;
-  // Whether the supervisor thread should wake up and call sql::PostgresSupervisor::step().
-  bool needs_supervisor_step_ = false;
-  bool should_stop_supervisor_ = false;
-  std::condition_variable supervisor_wakeup_;
+  std::atomic<bool> should_stop_supervisor_{false};
+  // Makes the supervisor thread wake up and call sql::PostgresSupervisor::step().
+  Wakeup supervisor_wakeup_;
   std::thread supervisor_thread_;
   std::list<PeriodicThread> periodic_threads_;
 };
@@ -228,11 +224,8 @@ inline Service::~Service() {
   environment_.group.set_listener(nullptr);
   is_preparing_to_stop_ = refuses_clients_ = true;
   shared_status_.close();
-  {
-    const std::lock_guard lock(supervisor_mutex_);
-    should_stop_supervisor_ = true;
-  }
-  supervisor_wakeup_.notify_one();
+  should_stop_supervisor_ = true;
+  supervisor_wakeup_.wake();
   if (supervisor_thread_.joinable()) supervisor_thread_.join();
   session_registry_.close();
   periodic_threads_.clear();
@@ -306,25 +299,18 @@ inline void Service::run_supervisor_loop() {
       environment_.config, home_, environment_.group, early_commit_counter_,
       [this] { return session_registry_.drain(Session::Drain::kAllClients); }, logger_);
   sql::PostgresSupervisor supervisor(environment_.group, server, {system_random});
-  std::unique_lock lock(supervisor_mutex_);
   while (!should_stop_supervisor_) {
-    needs_supervisor_step_ = false;
-    if (std::exchange(has_new_reports_, false)) {
+    if (const std::lock_guard lock(supervisor_mutex_); std::exchange(has_new_reports_, false)) {
       supervisor.node_reports() = peer_reports_;
       supervisor.node_reports().record_report(supervisor.group_view().self, supervisor.own_report(),
                                               clock_.now_ms());
     }
-    lock.unlock();
     step_supervisor(supervisor, server);
     std::this_thread::sleep_for(supervisor.needs_frequent_steps() ? kBusySupervisorStepInterval
                                                                   : kSupervisorStepInterval);
-    lock.lock();
     if (!supervisor.needs_frequent_steps())
-      supervisor_wakeup_.wait_for(lock, kMaxSupervisorStepInterval, [this] {
-        return needs_supervisor_step_ || should_stop_supervisor_;
-      });
+      supervisor_wakeup_.wait_until(std::chrono::steady_clock::now() + kMaxSupervisorStepInterval);
   }
-  lock.unlock();
   if (primary_services_) primary_services_->outbox.stop();
 }
 
