@@ -246,7 +246,6 @@ class Outbox {
   std::map<Oid, std::string> errors_by_database_;
   std::map<Oid, std::shared_ptr<Worker>> workers_;
   std::vector<std::shared_ptr<Worker>> ended_workers_;  // workers whose threads are not joined yet
-  Wakeup stop_wakeup_;
   std::thread scan_thread_;
 };
 
@@ -261,7 +260,6 @@ inline void Outbox::stop() {
     if (worker->socket) worker->socket->close();
     worker->wakeup->wake();
   }
-  stop_wakeup_.wake();
   state_changed_.notify_all();
   state_changed_.wait(lock, [this] { return workers_.empty(); });
   for (const auto& worker : std::exchange(ended_workers_, {})) worker->thread.join();
@@ -273,7 +271,7 @@ inline void Outbox::stop() {
 // the outbox. Keeps retrying any database that can't be opened.
 inline void Outbox::run_initial_scan() {
   name_this_thread("seshat-outbox");
-  for (Lock lock(mutex_); !is_stopping_; lock.lock()) {
+  for (Lock lock(mutex_); !is_stopping_;) {
     for (const Oid database_oid : std::set(unscanned_databases_)) {
       if (unscanned_databases_.contains(database_oid))
         (void)ensure_worker_connected(lock, database_oid);
@@ -281,8 +279,7 @@ inline void Outbox::run_initial_scan() {
     is_initial_scan_done_ = !is_stopping_;
     state_changed_.notify_all();
     if (unscanned_databases_.empty()) return;
-    lock.unlock();
-    stop_wakeup_.wait_until(std::chrono::steady_clock::now() + kWorkerWaitTimeout);
+    state_changed_.wait_for(lock, kWorkerWaitTimeout, [this] { return is_stopping_; });
   }
 }
 
