@@ -71,13 +71,14 @@ class BaseBackup {
         backup::kWalOriginFileName,
         history_id + " " + format_lsn(backup->next_segment_start_lsn_) + "\n"));
     backup->pg_basebackup_.emplace(
-        home, Subprocess::Options{
-                  {bin_dir + "/pg_basebackup", "--pgdata=-", "--format=tar", "--wal-method=none",
-                   "--no-manifest", "--checkpoint=fast", "--host=" + home.path_for_subprocess(),
-                   "--port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)),
-                   "--username=" + std::string(kSuperuserName)},
-                  {},
-                  child_socket.fd()});
+        home,
+        Subprocess::Options{
+            .arguments = {bin_dir + "/pg_basebackup", "--pgdata=-", "--format=tar",
+                          "--wal-method=none", "--no-manifest", "--checkpoint=fast",
+                          "--host=" + home.path_for_subprocess(),
+                          "--port=" + std::to_string(static_cast<int>(UnixSocketPort::kPrimary)),
+                          "--username=" + std::string(kSuperuserName)},
+            .stdout_fd = child_socket.fd()});
     backup->pg_basebackup_->send_signal(0);  // waits until the child has inherited the socket
     return backup;
   }

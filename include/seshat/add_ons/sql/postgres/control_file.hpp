@@ -41,9 +41,8 @@ struct ControlFile {
     if (value_offset != line.npos)
       file.values_by_label.emplace(line.substr(0, colon_offset), line.substr(value_offset));
   };
-  (void)run_program(
-      home, {{bin_dir + "/pg_controldata", home.path_for_subprocess("data")}, {}, -1, parse_line},
-      false);
+  (void)run_program(home,
+                    {{bin_dir + "/pg_controldata", home.path_for_subprocess("data")}, parse_line});
   return file;
 }
 

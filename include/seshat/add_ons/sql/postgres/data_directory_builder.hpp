@@ -138,7 +138,7 @@ class DataDirectoryBuilder {
       environment_.logger.debug(program, {{"text", line}});
     };
     return postgres::run_program(
-        home_, {std::move(arguments), std::move(stdin_file), -1, log_output_line}, is_cancelled_);
+        home_, {std::move(arguments), log_output_line, std::move(stdin_file)}, is_cancelled_);
   }
 
   // Creates a new database with initdb. Uses the C collation, because

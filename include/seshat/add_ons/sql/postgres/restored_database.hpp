@@ -94,14 +94,11 @@ class DatabaseRestorer {
       return written;
     const bool needs_restore_command = target_commit_.committed_at_us != 0;
     Sandbox sandbox(home_, needs_restore_command);
-    return run_program(home_,
-                       {{bin_dir_ + "/postgres", "--single", "-D",
-                         home_.path_for_subprocess("data"), "--", database},
-                        "script",
-                        -1,
-                        on_output_line,
-                        &sandbox},
-                       false);
+    return run_program(home_, {.arguments = {bin_dir_ + "/postgres", "--single", "-D",
+                                             home_.path_for_subprocess("data"), "--", database},
+                               .on_output_line = on_output_line,
+                               .stdin_file = "script",
+                               .sandbox = &sandbox});
   }
 
   PostgresHome home_;
@@ -145,10 +142,8 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
     result = home_.write_file_atomically(std::string(kCopyMarkerFile), random_hex(32),
                                          PostgresHome::Sync::kNo);
   if (result)
-    result = run_program(
-        home_,
-        {{bin_dir_ + "/initdb", "--sync-only", "--pgdata=" + home_.path_for_subprocess("data")}},
-        false);
+    result = run_program(home_, {{bin_dir_ + "/initdb", "--sync-only",
+                                  "--pgdata=" + home_.path_for_subprocess("data")}});
   const sql::LocalCopyMetadata copy_metadata{sql::LocalCopyMetadata::Kind::kPrimary,
                                              system_random() | 1, system_random() | 1};
   if (result)

@@ -416,12 +416,9 @@ inline void Server::start(sql::LocalCopyMetadata::Kind role) {
 
 inline void Server::spawn() {
   Subprocess::Options options{
-      {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
-      {},
-      -1,
-      [this](std::string_view line) { handle_log_line(line); },
-      nullptr,
-      max_process_memory_bytes_};
+      .arguments = {installation_->bin_dir + "/postgres", "-D", home_.path_for_subprocess("data")},
+      .on_output_line = [this](std::string_view line) { handle_log_line(line); },
+      .max_private_bytes = max_process_memory_bytes_};
   is_repairing_ = !untried_repair_databases_.empty();
   if (is_repairing_) {
     const std::string database(untried_repair_databases_.back());

@@ -31,19 +31,14 @@ namespace detail {
                                                                        const std::string& bin_dir) {
   const std::string data_dir = home.path_for_subprocess("data");
   Result<void> result =
-      run_program(home,
-                  {{bin_dir + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
-                    "--username=" + std::string(kSuperuserName), data_dir}},
-                  false);
+      run_program(home, {{bin_dir + "/initdb", "--no-sync", "--locale=C", "--encoding=UTF8",
+                          "--username=" + std::string(kSuperuserName), data_dir}});
   if (result) result = write_config_files(config, home, "data");
   if (!result) return result.error();
-  result = run_program(home, {{bin_dir + "/postgres", "-C", "shared_memory_size", "-D", data_dir}},
-                       false);
+  result = run_program(home, {{bin_dir + "/postgres", "-C", "shared_memory_size", "-D", data_dir}});
   if (result) {
-    result = run_program(home,
-                         {{bin_dir + "/postgres", "--single", "-D", data_dir, "-F", "-B", "128",
-                           "-c", "huge_pages=off", "postgres"}},
-                         false);
+    result = run_program(home, {{bin_dir + "/postgres", "--single", "-D", data_dir, "-F", "-B",
+                                 "128", "-c", "huge_pages=off", "postgres"}});
   }
   if (result) return std::string();
   const std::string& text = result.error().text;

@@ -54,11 +54,11 @@ class Subprocess {
  public:
   struct Options {
     std::vector<std::string> arguments;  // argv, beginning with the program's path
-    std::string stdin_file = {};         // file for stdin, relative to `home`; empty: none
-    int stdout_fd = -1;                  // file descriptor for stdout; -1: use `on_output_line`
     // Called for each line of output; one call at a time, on any thread.
     std::function<void(std::string_view)> on_output_line = {};
-    Sandbox* sandbox = nullptr;  // confines the program; must outlive its start
+    std::string stdin_file = {};  // file for stdin, relative to `home`; empty: none
+    int stdout_fd = -1;           // file descriptor for stdout; -1: use `on_output_line`
+    Sandbox* sandbox = nullptr;   // confines the program; must outlive its start
     rlim_t max_private_bytes =
         0;  // memory for the program and for each of its children; 0: no limit
   };
@@ -331,7 +331,7 @@ class Subprocess {
 
 // Runs a program to its end, or kills it when `is_cancelled` becomes true.
 [[nodiscard]] inline Result<void> run_program(const PostgresHome& home, Subprocess::Options options,
-                                              const std::atomic<bool>& is_cancelled) {
+                                              const std::atomic<bool>& is_cancelled = false) {
   Subprocess program(home, std::move(options));
   while (!is_cancelled) {
     if (auto result = program.wait_for_exit(std::chrono::milliseconds(20))) return *result;

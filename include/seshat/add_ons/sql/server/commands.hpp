@@ -192,10 +192,7 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
         postgres::segment_file_name(wal_metadata.current_timeline().number, start_lsn),
         postgres::segment_file_name(wal_metadata.current_timeline().number,
                                     wal_metadata.end_lsn - 1)},
-       {},
-       -1,
-       collect_record},
-      false);
+       collect_record});
   if (!waldump_result && record_lines.empty()) return waldump_result.error();
   std::string text = "the SQL group has committed " +
                      std::to_string(wal_metadata.next_piece_number) + " pieces of WAL, up to " +

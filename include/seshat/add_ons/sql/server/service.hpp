@@ -373,7 +373,7 @@ inline void Service::add_installation_to_report(sql::PostgresReport& report,
     const auto add_locale = [this](std::string_view name) {
       installed_locales_ += postgres::normalize_locale(name) + " ";
     };
-    if (!postgres::run_program(home_, {{"/usr/bin/locale", "-a"}, {}, -1, add_locale}, false))
+    if (!postgres::run_program(home_, {{"/usr/bin/locale", "-a"}, add_locale}))
       installed_locales_.clear();
   }
   report.version = installation.version;
