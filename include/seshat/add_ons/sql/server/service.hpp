@@ -108,12 +108,8 @@ class Service final : public SqlServer, private sql::RaftGroup::Listener {
     if (auto tunnel = tunnel_registry_.receive(from, message)) {
       const std::string host =
           message.client_kind == ClientKind::kInternalClient ? "" : "via a node: " + message.bytes;
-      session_registry_.start_session({std::move(tunnel),
-                                       Session::EndpointKind::kTunnel,
-                                       message.client_kind,
-                                       message.term,
-                                       {},
-                                       host});
+      session_registry_.start_session({std::move(tunnel), Session::EndpointKind::kTunnel,
+                                       message.client_kind, host, /*port=*/0, message.term});
     }
   }
   // Tries to handle an SQL tunnel message without the event loop. Returns whether it was handled.

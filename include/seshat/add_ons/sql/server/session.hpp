@@ -69,10 +69,10 @@ class Session {
     std::shared_ptr<Pipe> client_pipe;
     EndpointKind endpoint_kind = EndpointKind::kPrimaryPort;
     ClientKind client_kind = ClientKind::kRegularClient;
-    Term tunnel_term = {};  // the forwarding node's Raft term (kTunnel only)
-    std::shared_ptr<const tls::Context> tls_context = {};  // null: clients can't use TLS
     std::string host = {};  // the client's host; empty for Seshat itself
     std::uint16_t port = 0;
+    Term tunnel_term = {};  // the forwarding node's Raft term (kTunnel only)
+    std::shared_ptr<const tls::Context> tls_context = {};  // null: clients can't use TLS
   };
   // The objects that all sessions share.
   struct Environment {

@@ -199,13 +199,8 @@ inline void SessionRegistry::accept_client(Acceptors::Socket& socket, EndpointKi
   const std::uint16_t port = Acceptors::to_tcp_endpoint(socket.remote_endpoint(error)).port();
   const bool is_local =
       host == local_host || (is_loopback_host(host) && is_loopback_host(local_host));
-  start_session({move_socket_into_pipe(socket),
-                 endpoint_kind,
-                 is_local ? ClientKind::kLocalClient : ClientKind::kRegularClient,
-                 {},
-                 {},
-                 host,
-                 port});
+  start_session({move_socket_into_pipe(socket), endpoint_kind,
+                 is_local ? ClientKind::kLocalClient : ClientKind::kRegularClient, host, port});
 }
 
 // Enables TCP keepalive as sql.settings specifies. By default, a client whose machine has vanished
