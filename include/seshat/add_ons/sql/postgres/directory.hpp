@@ -22,6 +22,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "seshat/add_ons/backup/disk_file.hpp"
@@ -68,32 +69,23 @@ class Directory {
   [[nodiscard]] static Result<Directory> open(const std::filesystem::path& path,
                                               std::optional<OsAccount> account = {},
                                               int open_flags = 0) {
-    Directory directory;
-    directory.owner_account_ = account;
     std::error_code ignored;
-    directory.absolute_path_ = std::filesystem::absolute(path, ignored).lexically_normal().string();
-    const bool is_new = ::mkdir(directory.absolute_path_.c_str(), 0700) == 0;
-    if (!is_new && errno != EEXIST)
-      return error_from_errno(directory.absolute_path_ + " can't be created");
-    directory.handle_ = FileHandle(
-        ::open(directory.absolute_path_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC | open_flags));
-    if (directory.fd() < 0) return error_from_errno(directory.absolute_path_ + " can't be opened");
+    std::string absolute = std::filesystem::absolute(path, ignored).lexically_normal().string();
+    const bool is_new = ::mkdir(absolute.c_str(), 0700) == 0;
+    if (!is_new && errno != EEXIST) return error_from_errno(absolute + " can't be created");
+    FileHandle handle(::open(absolute.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC | open_flags));
+    if (handle.fd() < 0) return error_from_errno(absolute + " can't be opened");
     if (Result<void> synced = backup::sync_directory(path / ".."); is_new && !synced)
       return synced.error();
-    if (account && ::fchown(directory.fd(), account->uid, account->gid) != 0) {
-      return error_from_errno(directory.absolute_path_ + " can't be given to sql.user");
+    if (account && ::fchown(handle.fd(), account->uid, account->gid) != 0) {
+      return error_from_errno(absolute + " can't be given to sql.user");
     }
-    directory.choose_syscall_path();
-    return directory;
+    return Directory(std::move(absolute), std::move(handle), account);
   }
 
   // Returns another handle of this directory, for a thread that may outlive this object.
   [[nodiscard]] std::shared_ptr<const Directory> share() const {
-    Directory copy;
-    copy.absolute_path_ = absolute_path_;
-    copy.owner_account_ = owner_account_;
-    copy.handle_ = FileHandle(::fcntl(fd(), F_DUPFD_CLOEXEC, 0));
-    copy.choose_syscall_path();
+    Directory copy(absolute_path_, FileHandle(::fcntl(fd(), F_DUPFD_CLOEXEC, 0)), owner_account_);
     return std::make_shared<const Directory>(std::move(copy));
   }
 
@@ -212,8 +204,8 @@ class Directory {
   }
 
  private:
-  Directory() = default;
-  void choose_syscall_path() {
+  Directory(std::string path, FileHandle handle, std::optional<OsAccount> owner)
+      : absolute_path_(std::move(path)), handle_(std::move(handle)), owner_account_(owner) {
     syscall_path_ = "/proc/self/fd/" + std::to_string(fd());
     if (!contains(".")) syscall_path_ = absolute_path_;
   }
