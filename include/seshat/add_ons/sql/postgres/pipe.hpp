@@ -166,16 +166,12 @@ class Socket final : public Pipe {
     return Error{path + " is too long for a socket: choose a shorter node.data_dir"};
   }
   path.copy(address.sun_path, path.size());
-  FileHandle socket_handle(::socket(AF_UNIX, SOCK_STREAM, 0));
-  const timeval connect_timeout{10, 0};  // timeout for connect(), in case the server hangs
-  ::setsockopt(socket_handle.fd(), SOL_SOCKET, SO_SNDTIMEO, &connect_timeout,
-               sizeof connect_timeout);
-  if (socket_handle.fd() < 0 ||
-      ::connect(socket_handle.fd(), reinterpret_cast<const sockaddr*>(&address), sizeof address) !=
-          0) {
+  const int fd = ::socket(AF_UNIX, SOCK_STREAM, 0);
+  auto socket = std::make_shared<Socket>(FileHandle(fd));
+  socket->set_timeout(std::chrono::seconds(10));  // for connect(), in case the server hangs
+  if (fd < 0 || ::connect(fd, reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0) {
     return error_from_errno("the socket of PostgreSQL can't be used");
   }
-  auto socket = std::make_shared<Socket>(std::move(socket_handle));
   socket->set_timeout({});
   return socket;
 }
