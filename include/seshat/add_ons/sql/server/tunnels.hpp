@@ -253,18 +253,15 @@ class TunnelRegistry {
   // otherwise returns null.
   [[nodiscard]] std::shared_ptr<Tunnel> receive(NodeId from, const TunnelMessage& message) {
     const std::lock_guard lock(mutex_);
-    const auto [entry, is_new] = tunnels_.try_emplace({from, message.tunnel_id});
+    const std::pair key(from, message.tunnel_id);
+    const bool is_new = !tunnels_.contains(key);
+    if (is_new && message.kind == TunnelMessage::Kind::kClose) return nullptr;
+    std::shared_ptr<Tunnel>& tunnel = tunnels_[key];
     // Create a tunnel if the id is unknown. If the message is not a kOpen, the new tunnel rejects
     // it as out of sequence and tells the peer to close.
-    if (is_new && message.kind != TunnelMessage::Kind::kClose) {
-      entry->second = std::make_shared<Tunnel>(group_, from, message.tunnel_id, clock_);
-    }
-    if (entry->second == nullptr) {
-      tunnels_.erase(entry);
-      return nullptr;
-    }
-    entry->second->receive(message);
-    return is_new && message.kind == TunnelMessage::Kind::kOpen ? entry->second : nullptr;
+    if (is_new) tunnel = std::make_shared<Tunnel>(group_, from, message.tunnel_id, clock_);
+    tunnel->receive(message);
+    return is_new && message.kind == TunnelMessage::Kind::kOpen ? tunnel : nullptr;
   }
   // Passes a message to its tunnel before the event loop has validated the sending node. That is
   // safe, because only a validated node knows the id of an open tunnel. Returns whether the message
