@@ -99,15 +99,10 @@ class Session {
 
   // Serves the client until the session ends. A refused client gets a FATAL error.
   void run() {
-    if (const std::optional<FatalError> refusal = serve_connection()) {
-      (void)client_pipe_->write(
-          pgwire::encode_error_or_notice("FATAL", refusal->sqlstate, refusal->text));
-    }
+    if (const MaybeFatalError refusal = serve_connection()) send_fatal_error(*refusal);
     client_pipe_->half_close();
     abort();
-  }
-  // Stops counting this session towards sql.max_connections. Call it after run().
-  void release_connection_slot() {
+    // Stop counting this session towards sql.max_connections.
     if (user_holding_connection_slot_)
       environment_.login_authorizer.release_connection_slot(*user_holding_connection_slot_);
   }
@@ -207,6 +202,9 @@ class Session {
   // Builds PostgreSQL's error cannot_connect_now (57P03) with the message `reason`.
   [[nodiscard]] static FatalError make_cannot_connect_error(const std::string& reason) {
     return {"57P03", reason + "; see `seshat sql status`"};
+  }
+  void send_fatal_error(const FatalError& error) {
+    (void)client_pipe_->write(pgwire::encode_error_or_notice("FATAL", error.sqlstate, error.text));
   }
   // Creates the handler for the Redis commands that this session sends as SQL queries.
   [[nodiscard]] RedisQueryHandler make_redis_query_handler(
@@ -704,9 +702,7 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
         error_to_send_on_close_ = {"57P01",
                                    "a node is stopping, or the primary is moving: connect again. "
                                    "No transaction was interrupted"};
-      const FatalError final_error = error_to_send_on_close_.value_or(primary_lost_error());
-      (void)client_pipe_->write(
-          pgwire::encode_error_or_notice("FATAL", final_error.sqlstate, final_error.text));
+      send_fatal_error(error_to_send_on_close_.value_or(primary_lost_error()));
     }
     client_pipe_->half_close();
     abort();

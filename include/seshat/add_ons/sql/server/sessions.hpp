@@ -254,7 +254,6 @@ inline void SessionRegistry::start_session(Session::NewConnection connection) {
     running_session.thread = std::thread([&running_session] {
       name_this_thread("seshat-sql");
       running_session.session->run();
-      running_session.session->release_connection_slot();
       running_session.has_ended = true;
     });
   } catch (const std::system_error&) {
