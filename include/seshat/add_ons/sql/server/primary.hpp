@@ -6,7 +6,6 @@
 #define SESHAT_ADD_ONS_SQL_SERVER_PRIMARY_HPP
 
 #include <algorithm>
-#include <functional>
 #include <memory>
 #include <mutex>
 #include <set>
@@ -15,6 +14,7 @@
 #include "seshat/add_ons/sql/postgres/databases.hpp"
 #include "seshat/add_ons/sql/postgres/outbox.hpp"
 #include "seshat/add_ons/sql/postgres/probe.hpp"
+#include "seshat/add_ons/sql/server/status.hpp"
 #include "seshat/add_ons/sql/server/upkeep.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/base/result.hpp"
@@ -43,9 +43,6 @@ class PrimaryServices {
         clock_(clock),
         accepted_database_oids_(database_oids) {}
 
-  // A function that returns why the named locale can't be used, or "" if it can.
-  using LocaleCheck = std::function<std::string(const std::string&)>;
-
   // Returns whether clients may connect to the database `oid`. A new database must first pass the
   // locale check of accept_or_drop_new_databases().
   [[nodiscard]] bool is_database_accepted(postgres::Oid oid) {
@@ -57,7 +54,7 @@ class PrimaryServices {
   // because Seshat can't make CREATE DATABASE itself fail.) `sql_condition` selects the new
   // databases from pg_database.
   [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition,
-                                                          const LocaleCheck& why_locale_unusable) {
+                                                          const ServiceStatus& status) {
     const auto control_connection = postgres::open_control_connection(home_);
     if (!control_connection) return control_connection.error();
     const auto rows =
@@ -68,7 +65,7 @@ class PrimaryServices {
     for (const auto& row : *rows) {
       const postgres::Oid oid = postgres::parse_uint_or_zero(row.at(0));
       const std::string locale_error =
-          std::max(why_locale_unusable(row.at(2)), why_locale_unusable(row.at(3)));
+          std::max(status.why_locale_unusable(row.at(2)), status.why_locale_unusable(row.at(3)));
       std::unique_lock lock(mutex_);
       if (locale_error.empty() && !refused_database_oids_.contains(oid))
         accepted_database_oids_.insert(oid);

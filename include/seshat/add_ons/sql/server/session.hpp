@@ -222,14 +222,6 @@ class Session {
     const std::lock_guard lock(mutex_);
     if (!has_ended_) disconnect_deadline_ms_ = deadline_ms;
   }
-  // Checks the locales of the new databases that match `sql_condition`, and lets clients connect to
-  // those databases. See PrimaryServices::accept_or_drop_new_databases().
-  [[nodiscard]] Result<void> accept_or_drop_new_databases(const std::string& sql_condition) const {
-    return primary_services_->accept_or_drop_new_databases(
-        sql_condition, [status = environment_.shared_status.current()](const std::string& locale) {
-          return status->why_locale_unusable(locale);
-        });
-  }
 
   // Serves the connection, beginning with its startup packet. Returns the fatal error, if any.
   [[nodiscard]] MaybeFatalError serve_connection();
@@ -649,7 +641,8 @@ inline Session::MaybeFatalError Session::authorize() {
       primary_services_->outbox.scan_for_pending_commands(database_oid_);
   if (rights->is_superuser) database_prepared = {};  // the administrator must be able to mend it
   if (database_prepared && !primary_services_->is_database_accepted(database_oid_))
-    database_prepared = accept_or_drop_new_databases("oid = " + std::to_string(database_oid_));
+    database_prepared = primary_services_->accept_or_drop_new_databases(
+        "oid = " + std::to_string(database_oid_), *environment_.shared_status.current());
   return database_prepared ? MaybeFatalError()
                            : make_cannot_connect_error(database_prepared.error().text);
 }
@@ -770,9 +763,10 @@ inline std::optional<std::string> Session::prepare_to_forward_reply() {
         "53100", problem_text.starts_with("transactions are read-only") ? problem_text : "");
   }
   if (kind == ReplyKind::kDatabaseCreated) {
-    const Result<void> accepted =
-        accept_or_drop_new_databases("pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" +
-                                     std::to_string(backend_pid_) + ")), datdba, 'MEMBER')");
+    const Result<void> accepted = primary_services_->accept_or_drop_new_databases(
+        "pg_has_role((SELECT usesysid FROM pg_stat_get_activity(" + std::to_string(backend_pid_) +
+            ")), datdba, 'MEMBER')",
+        *environment_.shared_status.current());
     if (accepted) return "";
     error_to_send_on_close_ = {"22023", accepted.error().text};
     return std::nullopt;
