@@ -18,7 +18,6 @@
 #include <mutex>
 #include <optional>
 
-#include "seshat/add_ons/sql/postgres/log_line.hpp"
 #include "seshat/add_ons/sql/postgres/subprocess.hpp"
 
 namespace seshat::postgres {
@@ -32,12 +31,9 @@ class EarlyCommitCounter {
     const std::lock_guard lock(mutex_);
     server_process_ = server_process;
   }
-  // Counts the log line if it reports a commit that has stopped waiting for replication.
-  void count_if_early_commit(const LogLine& line) {
-    if (line.reports_early_commit()) ++early_commit_count_;
-  }
 
-  // Counts a warning that a session has received. A superuser's session can hide it from the log.
+  // Counts a warning that the log has, or that a session has received. A superuser's session can
+  // hide it from the log.
   void count_early_commit() { ++early_commit_count_; }
 
   // Returns how many commits PostgreSQL has made visible without waiting for replication. Returns

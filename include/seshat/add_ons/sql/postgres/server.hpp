@@ -445,7 +445,7 @@ inline void Server::drop_replication_slots() {
 
 inline void Server::handle_log_line(std::string_view line) {
   const LogLine parsed = parse_log_line(line);
-  early_commit_counter_.count_if_early_commit(parsed);
+  if (parsed.reports_early_commit()) early_commit_counter_.count_early_commit();
   if (parsed.reports_corruption()) failure_cause_ = FailureCause::kDataCorruption;
   if (parsed.reports_backend_crash() && failure_cause_ == FailureCause::kOther)
     failure_cause_ = FailureCause::kBackendCrash;
