@@ -36,7 +36,7 @@ namespace seshat::postgres {
 // database forbids connections, this function allows them just long enough to connect.
 [[nodiscard]] inline Result<std::unique_ptr<Connection>> open_database_by_oid(
     const PostgresHome& home, Connection& control_connection, std::uint64_t oid,
-    Connection::Options options) {
+    Connection::Options options = {.timeout = std::chrono::seconds(15)}) {
   const std::string from_clause =
       " FROM pg_database WHERE datconnlimit <> -2 AND oid = " + std::to_string(oid);
   const auto rows = control_connection.query("SELECT datname, datallowconn" + from_clause);

@@ -382,8 +382,7 @@ inline Result<std::unique_ptr<Connection>> Outbox::open_database(Oid oid,
                                                                  bool should_repair) const {
   const auto control_connection = open_control_connection(environment_.home);
   if (!control_connection) return control_connection.error();
-  auto connection = open_database_by_oid(environment_.home, **control_connection, oid,
-                                         {.timeout = std::chrono::seconds(15)});
+  auto connection = open_database_by_oid(environment_.home, **control_connection, oid);
   if (!connection || !*connection) return connection;
   const Result<void> adjusted = should_repair ? adjust_privileges(**connection) : Result<void>();
   const Result<bool> has_outbox = adjusted ? has_schema(**connection) : adjusted.error();

@@ -73,8 +73,7 @@ class Upkeep {
 
   void repair_schema(std::uint64_t database_oid) {
     if (!connection_) return;
-    const auto database = postgres::open_database_by_oid(home_, *connection_, database_oid,
-                                                         {.timeout = std::chrono::seconds(15)});
+    const auto database = postgres::open_database_by_oid(home_, *connection_, database_oid);
     if (database && *database) postgres::repair_schema(**database, logger_);
   }
 
@@ -117,8 +116,7 @@ class Upkeep {
     if (!rows) return rows.error();
     for (const postgres::Connection::Row& row : *rows) {
       const auto database = postgres::open_database_by_oid(home_, *connection_,
-                                                           postgres::parse_uint_or_zero(row.at(0)),
-                                                           {.timeout = std::chrono::seconds(15)});
+                                                           postgres::parse_uint_or_zero(row.at(0)));
       if (!database || !*database) continue;  // then pg_cron can't open it either
       const auto extensions = (*database)->query(
           "SET synchronous_commit = local; SET lock_timeout = '2s'; SELECT FROM pg_extension WHERE "
