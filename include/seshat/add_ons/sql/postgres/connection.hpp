@@ -13,6 +13,7 @@
 #include <cstdio>
 #include <memory>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -215,6 +216,14 @@ class Connection {
     if (rows->empty() || rows->front().size() < min_column_count)
       return Error{"PostgreSQL has sent no row"};
     return std::move(rows->front());
+  }
+  // Runs a query and returns the numbers in its first column.
+  [[nodiscard]] Result<std::set<std::uint64_t>> query_ids(std::string_view sql_text) {
+    const Result<Rows> rows = query(sql_text);
+    if (!rows) return rows.error();
+    std::set<std::uint64_t> ids;
+    for (const Row& row : *rows) ids.insert(parse_uint_or_zero(row.at(0)));
+    return ids;
   }
   // Waits until the Raft log has all WAL that the primary has written so far. It commits a dummy
   // transaction, which returns only when the WAL before it is replicated.

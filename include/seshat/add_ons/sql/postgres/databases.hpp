@@ -157,14 +157,13 @@ inline void repair_schema(Connection& connection, const Logger& logger) {
 // Adjusts the privileges in template0 unless that was done. Any user can copy that database.
 [[nodiscard]] inline Result<void> adjust_template0(const PostgresHome& home,
                                                    Connection& control_connection) {
-  const auto rows = control_connection.query(
+  const auto oids = control_connection.query_ids(
       "SELECT oid FROM pg_database d WHERE datname = 'template0' AND NOT EXISTS (SELECT FROM "
       "pg_shdepend JOIN pg_proc p ON p.oid = objid WHERE dbid = d.oid AND proname = "
       "'pg_logical_emit_message')");
-  if (!rows) return rows.error();
-  if (rows->empty()) return {};
-  const auto connection =
-      open_database_by_oid(home, control_connection, parse_uint_or_zero(rows->front().at(0)), {});
+  if (!oids) return oids.error();
+  if (oids->empty()) return {};
+  const auto connection = open_database_by_oid(home, control_connection, *oids->begin(), {});
   if (!connection) return connection.error();
   const Result<void> adjusted = *connection ? adjust_privileges(**connection) : Result<void>();
   return adjusted ? control_connection.execute("ALTER DATABASE template0 ALLOW_CONNECTIONS false")

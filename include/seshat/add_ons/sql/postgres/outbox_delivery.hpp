@@ -221,16 +221,14 @@ class OutboxDelivery {
 // CREATE DATABASE copied from a template. The template's own outbox executes those rows, so they
 // would run twice.
 inline Result<std::set<Xid>> OutboxDelivery::load_pending_xids() {
-  const auto prepared_xid_rows = query(
+  Result<std::set<Xid>> pending_xids = connection_.query_ids(
+      std::string(kCheckTablesSql) +
       R"sql(SET jit = off; SET max_parallel_workers_per_gather = 0; SET synchronous_commit = off;
       DELETE FROM information_schema.seshat_outbox WHERE error IS NULL AND origin <> (SELECT oid FROM pg_database WHERE datname = current_database());
       DELETE FROM information_schema.seshat_commits c WHERE NOT EXISTS (SELECT FROM information_schema.seshat_outbox WHERE xid = c.xid);
       SELECT x FROM pg_snapshot_xip(pg_current_snapshot()) AS x, pg_prepared_xacts WHERE x::xid = transaction AND database = current_database())sql");
-  if (!prepared_xid_rows) return prepared_xid_rows.error();
-  std::set<Xid> pending_xids;
-  for (const Connection::Row& row : *prepared_xid_rows)
-    pending_xids.insert(parse_uint_or_zero(row.at(0)));
-  if (Result<void> result = recompute_row_shards(pending_xids); !result) return result.error();
+  if (!pending_xids) return pending_xids;
+  if (Result<void> result = recompute_row_shards(*pending_xids); !result) return result.error();
   const auto claimed_rows =
       query("SELECT" + std::string(kOutboxColumnsSql) +
             "FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL; SET "

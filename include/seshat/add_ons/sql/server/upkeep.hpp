@@ -40,14 +40,9 @@ class Upkeep {
     if (!connection_) return Error{last_error_};
     Result<void> result = postgres::adjust_template0(home_, *connection_);
     if (result && home_.contains(postgres::kCopyMarkerFile)) result = isolate_copy();
-    const auto rows =
-        result ? connection_->query(
-                     "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')")
-               : result.error();
-    if (!rows) return rows.error();
-    std::set<std::uint64_t> oids;
-    for (const auto& row : *rows) oids.insert(postgres::parse_uint_or_zero(row.at(0)));
-    return oids;
+    if (!result) return result.error();
+    return connection_->query_ids(
+        "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
   }
 
   // Repairs the roles, the administrator and Seshat's databases.
@@ -111,12 +106,11 @@ class Upkeep {
   }
   // This start may lack the settings of pg_cron, so it looks into all databases that are open.
   [[nodiscard]] Result<void> disable_cron_jobs() {
-    const auto rows = connection_->query("SELECT oid FROM pg_database WHERE " +
-                                         std::string(postgres::kCanBeOpenedSql));
-    if (!rows) return rows.error();
-    for (const postgres::Connection::Row& row : *rows) {
-      const auto database = postgres::open_database_by_oid(home_, *connection_,
-                                                           postgres::parse_uint_or_zero(row.at(0)));
+    const auto oids = connection_->query_ids("SELECT oid FROM pg_database WHERE " +
+                                             std::string(postgres::kCanBeOpenedSql));
+    if (!oids) return oids.error();
+    for (const std::uint64_t oid : *oids) {
+      const auto database = postgres::open_database_by_oid(home_, *connection_, oid);
       if (!database || !*database) continue;  // then pg_cron can't open it either
       const auto extensions = (*database)->query(
           "SET synchronous_commit = local; SET lock_timeout = '2s'; SELECT FROM pg_extension WHERE "
