@@ -162,18 +162,17 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
   if (status.own_report().database_id == 0 || status.postgres_bin_dir.empty())
     return Error{"this node has no copy of the database: ask another one"};
   const sql::WalMetadata& wal_metadata = status.group_view.wal_metadata;
+  const sql::Timeline timeline = wal_metadata.current_timeline();
   const postgres::WalFiles wal_files(environment_.home);
   // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
   // the end of a file may hold no records.
   const auto segment_start_before_wal_end = [&](sql::Lsn distance_bytes) {
     const sql::Lsn look_back_lsn =
         wal_metadata.end_lsn - std::min(wal_metadata.end_lsn, distance_bytes);
-    return std::max(wal_metadata.current_timeline().start_lsn,
-                    look_back_lsn - look_back_lsn % sql::kWalSegmentBytes);
+    return std::max(timeline.start_lsn, look_back_lsn - look_back_lsn % sql::kWalSegmentBytes);
   };
   const sql::Lsn start_lsn = segment_start_before_wal_end(
-      wal_files.has_all_segments(wal_metadata.current_timeline().number,
-                                 segment_start_before_wal_end(kWalLookBackBytes),
+      wal_files.has_all_segments(timeline.number, segment_start_before_wal_end(kWalLookBackBytes),
                                  wal_metadata.end_lsn)
           ? kWalLookBackBytes
           : 1);
@@ -183,21 +182,19 @@ inline Result<std::string> AdminCommands::dump_wal_records(const std::string& co
     if (record_lines.size() > *record_count) record_lines.pop_front();
   };
   const Result<void> waldump_result = postgres::run_program(
-      environment_.home,
-      {{status.postgres_bin_dir + "/pg_waldump",
-        "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
-        "--timeline=" + std::to_string(wal_metadata.current_timeline().number),
-        "--start=" + postgres::format_lsn(start_lsn),
-        "--end=" + postgres::format_lsn(wal_metadata.end_lsn),
-        postgres::segment_file_name(wal_metadata.current_timeline().number, start_lsn),
-        postgres::segment_file_name(wal_metadata.current_timeline().number,
-                                    wal_metadata.end_lsn - 1)},
-       collect_record});
+      environment_.home, {{status.postgres_bin_dir + "/pg_waldump",
+                           "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
+                           "--timeline=" + std::to_string(timeline.number),
+                           "--start=" + postgres::format_lsn(start_lsn),
+                           "--end=" + postgres::format_lsn(wal_metadata.end_lsn),
+                           postgres::segment_file_name(timeline.number, start_lsn),
+                           postgres::segment_file_name(timeline.number, wal_metadata.end_lsn - 1)},
+                          collect_record});
   if (!waldump_result && record_lines.empty()) return waldump_result.error();
   std::string text = "the SQL group has committed " +
                      std::to_string(wal_metadata.next_piece_number) + " pieces of WAL, up to " +
                      postgres::format_lsn(wal_metadata.end_lsn) + " of timeline " +
-                     std::to_string(wal_metadata.current_timeline().number);
+                     std::to_string(timeline.number);
   for (const std::string& line : record_lines) text.append("\n").append(line);
   return text;
 }
