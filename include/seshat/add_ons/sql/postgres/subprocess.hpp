@@ -105,18 +105,15 @@ class Subprocess {
   }
 
  private:
-  // Everything that the child process needs. It is prepared before the fork, because the child must
-  // not allocate memory.
+  // What the child process needs besides `options_` and `home_`. It is prepared before the fork,
+  // because the child must not allocate memory.
   struct SpawnPlan {
     std::vector<char*> arguments;
     std::vector<char*> environment_variables;
     // File descriptors: {in the parent, in the child}.
     std::array<std::pair<int, int>, 5> fd_mappings;
-    std::optional<OsAccount> account;
     pid_t parent_pid;
     int max_open_files;
-    Sandbox* sandbox;
-    rlimit private_bytes;
   };
 
   [[nodiscard]] std::string program_name() const {
@@ -244,11 +241,8 @@ class Subprocess {
                      {output.fd(), 2},
                      {home_.lock_fd(), PostgresHome::kInheritedLockFd},
                      {home_.fd(), PostgresHome::kInheritedDirectoryFd}}},
-                   home_.owner_account(),
                    ::getpid(),
-                   static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20)),
-                   options_.sandbox,
-                   {options_.max_private_bytes, options_.max_private_bytes}};
+                   static_cast<int>(std::clamp(::sysconf(_SC_OPEN_MAX), 1024L, 1L << 20))};
     sigset_t all_signals{};
     sigfillset(&all_signals);
     ::pthread_sigmask(SIG_BLOCK, &all_signals, nullptr);
@@ -263,7 +257,7 @@ class Subprocess {
 
   // Starts the child process, and returns its pid. Uses vfork() on Linux, because fork() stops all
   // threads while it copies the page tables. That takes a long time for a large process.
-  [[gnu::noinline]] static pid_t fork_and_exec(SpawnPlan& plan) {
+  [[gnu::noinline]] pid_t fork_and_exec(SpawnPlan& plan) const {
 #ifdef __linux__
     const pid_t pid = ::vfork();  // NOLINT(bugprone-unsafe-functions)
 #else
@@ -272,11 +266,12 @@ class Subprocess {
     if (pid == 0) exec_program(plan);
     return pid;
   }
-  [[noreturn, gnu::noinline]] static void exec_program(SpawnPlan& plan) {
+  [[noreturn, gnu::noinline]] void exec_program(SpawnPlan& plan) const {
     for (int signal = 1; signal < NSIG; ++signal) std::signal(signal, SIG_DFL);
     ::setsid();  // keeps Ctrl-C from reaching the child; the node stops the child explicitly
-    if (plan.private_bytes.rlim_max != 0) ::setrlimit(RLIMIT_DATA, &plan.private_bytes);
-    if (plan.sandbox != nullptr) plan.sandbox->enter();
+    const rlimit private_bytes{options_.max_private_bytes, options_.max_private_bytes};
+    if (private_bytes.rlim_max != 0) ::setrlimit(RLIMIT_DATA, &private_bytes);
+    if (options_.sandbox != nullptr) options_.sandbox->enter();
     for (auto& [parent_fd, child_fd] : plan.fd_mappings)
       parent_fd = ::fcntl(parent_fd, F_DUPFD, PostgresHome::kInheritedDirectoryFd + 1);
     for (int fd = 3; fd <= PostgresHome::kInheritedDirectoryFd; ++fd) ::close(fd);
@@ -299,11 +294,11 @@ class Subprocess {
 #endif
     for (int fd = first_fd; fd < end_fd; ++fd) ::close(fd);
   }
-  // Switches the child to `plan.account`. On Linux, also arranges for the child to get SIGQUIT when
+  // Switches the child to the home's owner. On Linux, also arranges for the child to get SIGQUIT when
   // the parent dies. The Linux code uses raw system calls, because after vfork() the C library's
   // wrappers would also switch the account of the parent's threads.
-  [[nodiscard]] static bool drop_privileges(const SpawnPlan& plan) {
-    const std::optional<OsAccount>& account = plan.account;
+  [[nodiscard]] bool drop_privileges([[maybe_unused]] const SpawnPlan& plan) const {
+    const std::optional<OsAccount>& account = home_.owner_account();
 #ifdef __linux__
     const bool has_switched_account = !account || (::syscall(SYS_setgroups, 0, nullptr) == 0 &&
                                                    ::syscall(SYS_setgid, account->gid) == 0 &&
