@@ -139,7 +139,7 @@ inline Result<void> BackupUnpacker::create(const std::string& name, bool is_dire
   }
   file_ = home_.open_file(path_, O_WRONLY | O_CREAT | O_TRUNC);
   if (file_.fd() >= 0) return {};
-  return write_error(error_from_errno(home_.absolute_path(path_) + " can't be created"));
+  return write_error(home_.file_error(path_, "can't be created"));
 }
 
 }  // namespace seshat::postgres

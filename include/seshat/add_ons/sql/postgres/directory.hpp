@@ -93,6 +93,10 @@ class Directory {
   [[nodiscard]] std::string absolute_path(std::string_view file) const {
     return absolute_path_ + "/" += file;
   }
+  // Returns the error in errno, for a `problem` such as "can't be read".
+  [[nodiscard]] Error file_error(std::string_view file, std::string_view problem) const {
+    return error_from_errno(absolute_path(file) + " " += problem);
+  }
   // Returns the path by which this process opens `file`. Hold the guard from impersonate_owner()
   // while using the path.
   [[nodiscard]] std::string syscall_path(std::string_view file) const {
@@ -181,7 +185,7 @@ class Directory {
                                     Sync sync = Sync::kYes) const {
     const ScopedFilesystemUser impersonation = impersonate_owner();
     if (::rename(syscall_path(from).c_str(), syscall_path(to).c_str()) != 0)
-      return error_from_errno(absolute_path(to) + " can't be written");
+      return file_error(to, "can't be written");
     if (sync == Sync::kNo) return {};
     return backup::sync_directory(std::filesystem::path(syscall_path(to)).parent_path());
   }
@@ -193,12 +197,12 @@ class Directory {
     const std::string temporary_name = file + ".new";
     remove_all(temporary_name);
     const FileHandle out = open_file(temporary_name, O_WRONLY | O_CREAT | O_EXCL);
-    if (out.fd() < 0) return error_from_errno(absolute_path(file) + " can't be written");
+    if (out.fd() < 0) return file_error(file, "can't be written");
     if (Result<void> written = backup::write_all(out.fd(), contents, absolute_path(file)); !written)
       return written;
     const auto size = static_cast<off_t>(std::max(min_size_bytes, contents.size()));
     if (::ftruncate(out.fd(), size) != 0 || (sync == Sync::kYes && !backup::sync_file(out.fd()))) {
-      return error_from_errno(absolute_path(file) + " can't be written");
+      return file_error(file, "can't be written");
     }
     return rename(temporary_name, file, sync);
   }

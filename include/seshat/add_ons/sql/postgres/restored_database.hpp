@@ -236,7 +236,7 @@ inline Result<void> DatabaseRestorer::replay_wal() {
                                            PostgresHome::Sync::kNo);
     const ScopedFilesystemUser impersonation = home_.impersonate_owner();
     if (::mkfifo(home_.syscall_path("answers").c_str(), 0600) != 0)
-      return error_from_errno(home_.absolute_path("answers") + " can't be created");
+      return home_.file_error("answers", "can't be created");
   }
   if (result)
     result = home_.write_file_atomically("data/postgresql.conf", settings, PostgresHome::Sync::kNo);

@@ -107,8 +107,7 @@ class WalFiles {
                    std::min<std::size_t>(unwritten_bytes.size(), kWalSegmentBytes - segment_offset),
                    static_cast<off_t>(segment_offset));
       if (written_bytes <= 0)
-        return error_from_errno(base_directory_.absolute_path(open_segment_path_) +
-                                " can't be written");
+        return base_directory_.file_error(open_segment_path_, "can't be written");
       unwritten_bytes.remove_prefix(static_cast<std::size_t>(written_bytes));
       position += static_cast<Lsn>(written_bytes);
     }
@@ -121,7 +120,7 @@ class WalFiles {
     const FileHandle file = std::exchange(open_segment_file_, FileHandle());
     const std::string segment_file_path = std::exchange(open_segment_path_, {});
     if (file.fd() < 0 || backup::sync_file(file.fd())) return {};
-    return error_from_errno(base_directory_.absolute_path(segment_file_path) + " can't be synced");
+    return base_directory_.file_error(segment_file_path, "can't be synced");
   }
 
   // Returns whether the WAL record at `position` extends beyond `end_lsn`.
@@ -204,8 +203,7 @@ class WalFiles {
     }
     open_segment_file_ = base_directory_.open_file(segment_file_path, O_WRONLY);
     if (open_segment_file_.fd() < 0)
-      return error_from_errno(base_directory_.absolute_path(segment_file_path) +
-                              " can't be opened");
+      return base_directory_.file_error(segment_file_path, "can't be opened");
     open_segment_path_ = segment_file_path;
     return {};
   }
@@ -224,8 +222,7 @@ class WalFiles {
       const std::string parent_segment_prefix =
           read_file_range(parent_segment_path, 0, prefix_size_bytes);
       if (parent_segment_prefix.size() != prefix_size_bytes)
-        return error_from_errno(base_directory_.absolute_path(parent_segment_path) +
-                                " can't be read");
+        return base_directory_.file_error(parent_segment_path, "can't be read");
       if (Result<void> created = base_directory_.write_file_atomically(
               segment_file_path, parent_segment_prefix, PostgresHome::Sync::kYes, kWalSegmentBytes);
           !created)
