@@ -32,6 +32,14 @@
 
 namespace seshat::postgres {
 
+// Reads `size_bytes` bytes at `offset` of `file`. Returns "" on failure.
+[[nodiscard]] inline std::string read_range(const FileHandle& file, off_t offset,
+                                            std::size_t size_bytes) {
+  std::string bytes(size_bytes, '\0');
+  const ssize_t bytes_read = ::pread(file.fd(), bytes.data(), size_bytes, offset);
+  return std::cmp_equal(bytes_read, size_bytes) ? bytes : std::string();
+}
+
 // Makes this thread access files as `account` while the object exists. It works only on Linux; on
 // other systems, find_postgres_account() returns no account.
 class ScopedFilesystemUser {
@@ -128,11 +136,7 @@ class Directory {
     const FileHandle in = open_file(file, O_RDONLY);
     const off_t file_size_bytes = ::lseek(in.fd(), 0, SEEK_END);
     const off_t bytes_to_read = std::clamp<off_t>(file_size_bytes, 0, 16 << 20);
-    std::string bytes(static_cast<std::size_t>(bytes_to_read), '\0');
-    return ::pread(in.fd(), bytes.data(), bytes.size(), file_size_bytes - bytes_to_read) ==
-                   bytes_to_read
-               ? bytes
-               : std::string();
+    return read_range(in, file_size_bytes - bytes_to_read, static_cast<std::size_t>(bytes_to_read));
   }
   // Returns the names of the entries in `directory`.
   [[nodiscard]] std::vector<std::string> list(std::string_view directory) const {

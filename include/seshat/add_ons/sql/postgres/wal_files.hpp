@@ -184,10 +184,7 @@ class WalFiles {
   [[nodiscard]] std::string read_file_range(const std::string& relative_path, Lsn offset,
                                             std::size_t size_bytes) const {
     const FileHandle file = base_directory_.open_file(relative_path, O_RDONLY);
-    std::string bytes(size_bytes, '\0');
-    const ssize_t bytes_read =
-        ::pread(file.fd(), bytes.data(), size_bytes, static_cast<off_t>(offset));
-    return bytes_read == static_cast<ssize_t>(size_bytes) ? bytes : std::string();
+    return read_range(file, static_cast<off_t>(offset), size_bytes);
   }
 
   // Opens the WAL file at `segment_file_path` for writing, and creates it if needed. Syncs the
