@@ -48,6 +48,19 @@
 
 namespace seshat::postgres {
 
+// Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
+[[nodiscard]] inline Lsn parse_lsn_after_label(std::string_view text, std::string_view label) {
+  const std::size_t label_offset = text.rfind(label);
+  return label_offset == std::string_view::npos
+             ? 0
+             : parse_lsn(text.substr(label_offset + label.size()));
+}
+// Returns the WAL position at which recovery of the data directory `folder` starts.
+[[nodiscard]] inline Lsn read_recovery_start_lsn(const Directory& home, const std::string& folder) {
+  return parse_lsn_after_label(home.read_file_or_empty(folder + "/backup_label"),
+                               "START WAL LOCATION: ");
+}
+
 // Creates this node's copy of the PostgreSQL database, with initdb, pg_basebackup or pg_rewind.
 class DataDirectoryBuilder {
  public:
@@ -207,7 +220,7 @@ class DataDirectoryBuilder {
     const auto wal_file_rows = source_connection_->query(
         "SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{8}[.]history$' OR (name ~ "
         "'^[0-9A-F]{24}$' AND substr(name, 9) BETWEEN " +
-        quoted_segment_suffix(read_recovery_start_lsn()) + " AND " +
+        quoted_segment_suffix(read_recovery_start_lsn(home_, "next")) + " AND " +
         quoted_segment_suffix(environment_.group.view().wal_metadata.end_lsn) + ")");
     if (!wal_file_rows) return wal_file_rows.error();
     for (const Connection::Row& row : *wal_file_rows) {
@@ -285,7 +298,7 @@ class DataDirectoryBuilder {
       result = run_program("pg_rewind", {"--target-pgdata=" + home_.path_for_subprocess("next"),
                                          "--source-server=" + source_conninfo()});
     if (!result) return result.error();
-    const Lsn recovery_start_lsn = read_recovery_start_lsn();
+    const Lsn recovery_start_lsn = read_recovery_start_lsn(home_, "next");
     const bool has_history_file =
         home_.contains("next/pg_wal/" + history_file_name(copy_plan_.timeline.number));
     if (recovery_start_lsn == 0 || !has_history_file ||
@@ -295,18 +308,6 @@ class DataDirectoryBuilder {
       return Error{"the primary does not have the WAL since the fork any more (wal_keep_size)"};
     }
     return source_lsn_at_copy_start_;
-  }
-  // Returns the WAL position at which recovery of the new data directory starts.
-  [[nodiscard]] Lsn read_recovery_start_lsn() const {
-    return parse_lsn_after_label(home_.read_file_or_empty("next/backup_label"),
-                                 "START WAL LOCATION: ");
-  }
-  // Returns the WAL position that follows the last `label` in `text`, or 0 if there is no label.
-  [[nodiscard]] static Lsn parse_lsn_after_label(std::string_view text, std::string_view label) {
-    const std::size_t label_offset = text.rfind(label);
-    return label_offset == std::string_view::npos
-               ? 0
-               : parse_lsn(text.substr(label_offset + label.size()));
   }
 
   const Environment environment_;

@@ -167,11 +167,7 @@ inline Result<void> DatabaseRestorer::open_archive() {
   Result<WalArchiveReader> combined_wal_reader = WalArchiveReader::open(*folders);
   if (!backup_wal_reader || !combined_wal_reader)
     return backup_wal_reader ? combined_wal_reader.error() : backup_wal_reader.error();
-  // Parse the start position from backup_label, which begins "START WAL LOCATION: 0/2000028 ...".
-  const std::string backup_label = home_.read_file_or_empty("data/backup_label");
-  backup_end_lsn_ =
-      parse_lsn(std::string_view(backup_label)
-                    .substr(std::min(backup_label.find(": ") + 2, backup_label.size())));
+  backup_end_lsn_ = read_recovery_start_lsn(home_, "data");
   while (const auto record = backup_wal_reader->read_record(backup_end_lsn_)) {
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
     backup_end_lsn_ = record->next_record_lsn;
