@@ -65,8 +65,7 @@ class SessionWatchdog {
   // is banned for ten minutes.
   void free_locks_for_replay() {
     const std::lock_guard lock(mutex_);
-    const auto lock_usage_rows = run_query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " +
-                                           std::string(kUserLockUsageQuery));
+    const auto lock_usage_rows = run_query(kUserLockUsageQuery);
     if (!lock_usage_rows || lock_usage_rows->empty()) return;
     for (const Connection::Row& usage_row : *lock_usage_rows) {
       if (usage_row.at(2) == "t") ban_role(usage_row.at(0), usage_row.at(1));
@@ -83,7 +82,7 @@ class SessionWatchdog {
   [[nodiscard]] bool is_overloaded() {
     const std::lock_guard lock(mutex_);
     const auto rows = run_query(
-        "SELECT WHERE pg_stat_clear_snapshot() IS NULL; SELECT pid FROM pg_stat_get_activity(NULL) "
+        "SELECT pid FROM pg_stat_get_activity(NULL) "
         "WHERE backend_type = 'client backend' AND state = 'active' AND wait_event IS NULL");
     return rows && rows->size() > std::thread::hardware_concurrency();
   }
@@ -107,7 +106,7 @@ class SessionWatchdog {
   // Selects the superusers who wait for the watchdog's locks, as VACUUM FULL and REINDEX do.
   // Cancels an attempt to drop the database `postgres`, whose repair needs a restart.
   static constexpr std::string_view kWaitingSuperusersQuery =
-      R"sql(SELECT WHERE pg_stat_clear_snapshot() IS NULL;
+      R"sql(
     SELECT CASE locktype WHEN 'object' THEN pg_cancel_backend(pid) END FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
     WHERE NOT granted AND pg_has_role(usesysid, 10, 'USAGE') AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))sql";
   // Selects sessions that block logins by waiting for an exclusive lock on a catalog or database.
@@ -178,7 +177,7 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   }
   // Releases the catalog locks until the next call if a superuser waits for one.
   [[nodiscard]] bool try_yield_to_superuser() {
-    const auto rows = run_query(std::string(kWaitingSuperusersQuery));
+    const auto rows = run_query(kWaitingSuperusersQuery);
     if (!rows || rows->empty()) return false;
     if (std::ranges::count(*rows, Connection::Row{"t"}) == 0) connection_.reset();
     if (connection_)
@@ -227,14 +226,16 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
                           })->first);
   }
 
-  [[nodiscard]] Result<Connection::Rows> run_query(const std::string& query) {
+  // Runs `query` on fresh statistics. PostgreSQL would keep the old ones until the transaction ends.
+  [[nodiscard]] Result<Connection::Rows> run_query(std::string_view query) {
     if (!connection_) {
       auto opened = Connection::open(
           home_, {.timeout = std::chrono::seconds(5), .setup_sql = kLockCatalogsSql});
       if (!opened) return opened.error();
       connection_ = *std::move(opened);
     }
-    auto rows = connection_->query(query);
+    auto rows =
+        connection_->query("SELECT WHERE pg_stat_clear_snapshot() IS NULL; " + std::string(query));
     if (!rows) connection_.reset();
     return rows;
   }
@@ -242,7 +243,6 @@ WHERE total > 0.75 * size OR advisory > 0.5 * size)sql";
   // Ends the client sessions that `pids_query` selects. Returns whether there were any.
   bool end_sessions(std::string_view pids_query, const char* reason) {
     const auto ended_session_rows = run_query(
-        "SELECT WHERE pg_stat_clear_snapshot() IS NULL; "
         "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE usesysid <> "
         "10 AND backend_type = 'client backend' AND pid IN (" +
         std::string(pids_query) + ")");
