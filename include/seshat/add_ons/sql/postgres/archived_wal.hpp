@@ -120,6 +120,11 @@ class WalArchiveReader {
     std::string cached_page = {};
   };
 
+  // Returns where the timeline at `position` ends. The latest timeline has no end.
+  [[nodiscard]] Lsn timeline_end_at(Lsn position) const {
+    const auto switch_point = timeline_switch_points_.find(timeline_at(position));
+    return switch_point == timeline_switch_points_.end() ? ~Lsn{0} : switch_point->second;
+  }
   // Returns the page that contains `position`. Missing bytes are zero.
   [[nodiscard]] std::string_view read_page(SourceFolder& source, Lsn position);
   // Reads the WAL record at `position` from `source`. Returns nullopt if the record is missing or
@@ -361,9 +366,7 @@ inline std::string WalArchiveReader::assemble_segment(Lsn start_lsn) {
     Lsn range_end_lsn = next_source_range == source_index_by_start_lsn_.end()
                             ? lsn + kWalPageBytes
                             : next_source_range->first;
-    if (const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
-        switch_point != timeline_switch_points_.end())
-      range_end_lsn = std::min(range_end_lsn, switch_point->second);
+    range_end_lsn = std::min(range_end_lsn, timeline_end_at(lsn));
     segment += read_page(source_folders_[std::prev(next_source_range)->second], lsn)
                    .substr(lsn % kWalPageBytes, range_end_lsn - lsn);
   }
@@ -376,11 +379,8 @@ inline std::set<std::string> WalArchiveReader::find_damaged_files(Lsn begin_lsn,
   for (Lsn lsn = begin_lsn; lsn < end_lsn && source_folders_.size() > 2;) {
     if (reference_segment.empty() || lsn % kWalSegmentBytes == 0)
       reference_segment = assemble_segment(lsn - lsn % kWalSegmentBytes);
-    const auto switch_point = timeline_switch_points_.find(timeline_at(lsn));
     const Lsn bytes_to_compare =
-        std::min({end_lsn, align_up(lsn + 1, kWalPageBytes),
-                  switch_point == timeline_switch_points_.end() ? end_lsn : switch_point->second}) -
-        lsn;
+        std::min({end_lsn, align_up(lsn + 1, kWalPageBytes), timeline_end_at(lsn)}) - lsn;
     const std::string_view expected =
         std::string_view(reference_segment).substr(lsn % kWalSegmentBytes, bytes_to_compare);
     for (SourceFolder& source : std::span(source_folders_).first(source_folders_.size() - 1)) {
