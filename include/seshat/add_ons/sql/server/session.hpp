@@ -206,13 +206,13 @@ class Session {
   void send_fatal_error(const FatalError& error) {
     (void)client_pipe_->write(pgwire::encode_error_or_notice("FATAL", error.sqlstate, error.text));
   }
-  // Creates the handler for the Redis commands that this session sends as SQL queries.
-  [[nodiscard]] RedisQueryHandler make_redis_query_handler(
-      RedisQueryHandler::AtCommitCallback register_at_commit_call,
-      std::function<bool()> may_use_redis_keys = {}) const {
+  // Answers the Redis commands that this session sends as SQL queries, until the client disconnects.
+  void serve_redis_queries(RedisQueryHandler::AtCommitCallback register_at_commit_call,
+                           std::function<bool()> may_use_redis_keys = {}) {
     const std::size_t max_query_bytes = 3 * environment_.config.limits.max_request_size_bytes;
-    return RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
-                              std::move(register_at_commit_call), std::move(may_use_redis_keys)});
+    RedisQueryHandler({environment_.redis_bridge, max_query_bytes, has_ended_,
+                       std::move(register_at_commit_call), std::move(may_use_redis_keys)})
+        .serve_client(*client_pipe_, unprocessed_input_);
   }
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
@@ -341,8 +341,7 @@ inline Session::MaybeFatalError Session::serve_redis_calls_from_sql() {
                             : Error{"this node has no primary"};
   };
   if (client_pipe_->write(RedisQueryHandler::login_accepted_messages()))
-    make_redis_query_handler(register_at_commit_call)
-        .serve_client(*client_pipe_, unprocessed_input_);
+    serve_redis_queries(register_at_commit_call);
   return std::nullopt;
 }
 
@@ -403,8 +402,7 @@ inline Session::MaybeFatalError Session::serve_client() {
         environment_.login_authorizer.query_session_rights(backend_pid_);
     return !has_ended_ && rights && rights->may_use_redis_keys;
   };
-  make_redis_query_handler(nullptr, has_redis_key_access)
-      .serve_client(*client_pipe_, unprocessed_input_);
+  serve_redis_queries(nullptr, has_redis_key_access);
   return std::nullopt;
 }
 
