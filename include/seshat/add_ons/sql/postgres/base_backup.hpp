@@ -88,10 +88,8 @@ class BaseBackup {
   // Returns the next bytes of the backup. The backup has two parts, and an empty result marks the
   // end of each. Between the parts, call pause_outbox_and_mark_end() and resume_outbox().
   [[nodiscard]] Result<std::string> read_next_chunk() {
-    constexpr std::size_t kChunkBytes = 1 << 20;
     Result<void> refill_result;
-    if (pending_output_.empty() && pg_basebackup_)
-      refill_result = read_basebackup_output(kChunkBytes);
+    if (pending_output_.empty() && pg_basebackup_) refill_result = read_basebackup_output();
     if (pending_output_.empty() && refill_result) refill_result = read_next_wal_segment();
     if (!refill_result) return refill_result.error();
     std::string chunk = pending_output_.substr(output_read_offset_, kChunkBytes);
@@ -124,15 +122,17 @@ class BaseBackup {
   }
 
  private:
+  static constexpr std::size_t kChunkBytes = 1 << 20;
+
   void set_pending_output(std::string bytes) {
     pending_output_ = std::move(bytes);
     output_read_offset_ = 0;
   }
 
-  // Reads from pg_basebackup until `pending_output_` holds at least `min_size_bytes` or the tar
+  // Reads from pg_basebackup until `pending_output_` holds at least kChunkBytes or the tar
   // stream ends.
-  [[nodiscard]] Result<void> read_basebackup_output(std::size_t min_size_bytes) {
-    while (pending_output_.size() < min_size_bytes) {
+  [[nodiscard]] Result<void> read_basebackup_output() {
+    while (pending_output_.size() < kChunkBytes) {
       const std::string_view bytes = tar_socket_.read();
       if (bytes.empty()) return finish_basebackup_output();
       pending_output_ += bytes;
