@@ -107,8 +107,6 @@ class WalArchiveReader {
   }
 
  private:
-  static constexpr std::size_t kRecordHeaderBytes = 24;
-
   // One node's archive folder, with its open file and cached page. The last element of
   // source_folders_ is not a real folder: each of its pages is merged from that page in all
   // folders. The merging recovers records that no single folder has in full.

@@ -37,6 +37,7 @@ using sql::kWalSegmentBytes;
 using sql::Lsn;
 
 inline constexpr Lsn kWalPageBytes = 8192;
+inline constexpr std::size_t kRecordHeaderBytes = 24;
 inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
 
 [[nodiscard]] inline std::string segment_file_name(std::uint32_t timeline, Lsn position) {
@@ -126,7 +127,6 @@ class WalFiles {
   // Returns whether the WAL record at `position` extends beyond `end_lsn`.
   // Returns false if in doubt.
   [[nodiscard]] bool is_record_incomplete(std::uint32_t timeline, Lsn position, Lsn end_lsn) const {
-    constexpr std::uint64_t kRecordHeaderBytes = 24;
     if (wal_record_end_lsn(position, kRecordHeaderBytes) > end_lsn) return true;
     const std::string length_field = read_file_range(
         segment_path(timeline, position), skip_page_header(position) % kWalSegmentBytes, 4);
