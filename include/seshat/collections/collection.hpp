@@ -7,9 +7,11 @@
 //
 //   00 elements...                                                              packed
 //   01 slot database number  next-page free-pages...  root count  [root count]  one or two trees
+//      [size]
 //   02 size bytes...  followed by form 00 or 01                                 with metadata()
 //
-// All fields of a header are varints. The list `free-pages` begins with its length.
+// All fields of a header are varints. The list `free-pages` begins with its length. `size` is
+// TreeRoot::element_bytes of the first tree, and exists since cluster version 2.0.
 //
 //   type        packed order       tree order                second tree
 //   hash, set   as inserted        hash of the field, field
@@ -299,7 +301,12 @@ inline std::optional<TreeHeader> decode_tree_header(std::string_view encoded_col
   for (std::uint64_t i = 0; i < free_page_count; ++i)
     header.page_allocator.free_page_numbers.push_back(in.read_varint());
   header.root = {in.read_varint(), in.read_varint()};
-  if (!in.at_end()) header.member_to_score_root = {in.read_varint(), in.read_varint()};
+  if (!in.at_end()) header.root.element_bytes = in.read_varint();
+  if (!in.at_end()) {  // that number was the page of a second tree
+    header.member_to_score_root = {*std::exchange(header.root.element_bytes, std::nullopt),
+                                   in.read_varint()};
+    if (!in.at_end()) header.root.element_bytes = in.read_varint();
+  }
   if (in.failed()) return std::nullopt;
   return header;
 }
@@ -321,6 +328,7 @@ inline std::string encode_tree_header(const TreeHeader& header, ElementOrder ord
     append_varint(encoded_collection, header.member_to_score_root.page_number);
     append_varint(encoded_collection, header.member_to_score_root.count);
   }
+  if (header.root.element_bytes) append_varint(encoded_collection, *header.root.element_bytes);
   return encoded_collection;
 }
 

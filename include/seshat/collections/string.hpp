@@ -162,7 +162,8 @@ inline String::String(const OrderedMap& map, std::string_view data, bool is_page
 
 inline void String::load_separate_row() {
   if (!unread_separate_row_ || read_status_ != Lookup::kFound) return;
-  const auto [revision, size_bytes] = unread_separate_row_->root;
+  const std::uint64_t revision = unread_separate_row_->root.page_number;
+  const std::uint64_t size_bytes = unread_separate_row_->root.count;
   const Lookup lookup =
       map_.get(page_key(kPageRowPrefix, unread_separate_row_->id, 0), read_buffer_);
   bytes_read_ += size_bytes;

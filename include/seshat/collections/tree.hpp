@@ -39,6 +39,9 @@ namespace seshat::collections {
 struct TreeRoot {
   std::uint64_t page_number = 0;  // 0: the tree is empty
   std::uint64_t count = 0;
+  // The size of all keys and values. Only a database with a budget measures it (kv/budgets/key_size.hpp).
+  // From then on, the Tree updates it, or resets it when a new measurement is cheaper.
+  std::optional<std::uint64_t> element_bytes = {};
 
   friend bool operator==(const TreeRoot&, const TreeRoot&) = default;
 };
@@ -69,6 +72,9 @@ class Tree {
   // can't be read.
   template <class Visit>
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
+  // Returns the size of the keys and values in a range. Reads at most about 1,000 leaves, and
+  // extrapolates from them if the range has more.
+  [[nodiscard]] std::uint64_t measure_bytes(std::uint64_t first_rank, std::uint64_t count);
 
   // Inserts an element, or replaces its value. Returns true if the element is new.
   bool put(std::string_view key, std::string_view value);
@@ -144,6 +150,12 @@ class Tree {
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t overflow_page_number);
+  [[nodiscard]] static std::uint64_t element_bytes(const Entry& entry) {
+    return entry.key_size_bytes + entry.value_size_bytes;
+  }
+  void subtract_element_bytes(std::uint64_t bytes) {
+    if (root_.element_bytes) *root_.element_bytes -= std::min(*root_.element_bytes, bytes);
+  }
   // Changes the leaf at the search position, as EncodedPage::splice() does, and rebalances the
   // tree.
   void splice_leaf(bool removes_entry, const Entry* new_entry);
@@ -370,6 +382,26 @@ bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direct
   return !page_rows_.failed();
 }
 
+inline std::uint64_t Tree::measure_bytes(std::uint64_t first_rank, std::uint64_t count) {
+  constexpr std::uint64_t kSampledLeafCount = 512;
+  const std::uint64_t end_rank = first_rank + count;
+  std::uint64_t total_bytes = 0;
+  for (std::uint64_t rank = first_rank;
+       rank < end_rank && descend_to_rank(rank) && has_found_element_;) {
+    const PathNode& leaf = search_path_.back();
+    const std::uint64_t sampled_count =
+        std::min<std::uint64_t>(leaf.encoded.entry_count() - leaf.entry_index, end_rank - rank);
+    std::uint64_t sampled_bytes = 0;
+    for (std::size_t i = 0; i < sampled_count; ++i)
+      sampled_bytes += element_bytes(leaf.encoded.entry(leaf.entry_index + i));
+    const std::uint64_t covered_count =
+        std::clamp(count / kSampledLeafCount, sampled_count, end_rank - rank);
+    total_bytes += sampled_bytes * covered_count / sampled_count;
+    rank += covered_count;
+  }
+  return total_bytes;
+}
+
 // ---- Changing -----------------------------------------------------------------------------------
 
 // Builds a leaf entry. Writes a large element to the overflow row `overflow_page_number`, or to a
@@ -377,6 +409,7 @@ bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direct
 // if that number is 0.
 inline Entry Tree::make_leaf_entry(std::string_view key, std::string_view value,
                                    std::uint64_t overflow_page_number) {
+  if (root_.element_bytes) *root_.element_bytes += key.size() + value.size();
   if (key.size() + value.size() <= kMaxInlineElementBytes) {
     if (overflow_page_number != 0) page_rows_.erase(overflow_page_number);
     return make_inline_entry(key, value);
@@ -435,6 +468,8 @@ inline void Tree::erase_at_search_position() {
 
 inline void Tree::splice_leaf(bool removes_entry, const Entry* new_entry) {
   PathNode& leaf = search_path_.back();
+  if (removes_entry && root_.element_bytes)
+    subtract_element_bytes(element_bytes(entry_at_search_position()));
   leaf.encoded.splice(leaf.entry_index, removes_entry, new_entry, page_buffer_);
   write_encoded_leaf((new_entry != nullptr ? 1 : 0) - (removes_entry ? 1 : 0));
 }
@@ -539,6 +574,7 @@ inline std::size_t Tree::put_in_leaf(std::span<const Element> elements) {
       ++stored_count;
       if (has_same_inline_value(entries[leaf.entry_index], value)) continue;
       leaf_size_bytes -= size_bytes(entries[leaf.entry_index], true);
+      subtract_element_bytes(element_bytes(entries[leaf.entry_index]));
       entries[leaf.entry_index] =
           make_leaf_entry(key, value, entries[leaf.entry_index].page_number);
       leaf_size_bytes += size_bytes(entries[leaf.entry_index], true);
@@ -620,6 +656,7 @@ inline std::size_t Tree::erase_in_leaf(std::span<const std::string_view> keys,
       continue;
     if (entries[leaf.entry_index].page_number != 0)
       page_rows_.erase(entries[leaf.entry_index].page_number);
+    subtract_element_bytes(element_bytes(entries[leaf.entry_index]));
     entries.erase(entries.begin() + static_cast<std::ptrdiff_t>(leaf.entry_index));
     --count_delta;
   }
@@ -780,6 +817,7 @@ inline void Tree::collapse_root() {
   PathNode& root = search_path_.front();
   while (!page_rows_.failed() && !root.page.is_leaf() && root.page.entries.size() == 1) {
     root_.page_number = root.page.entries.front().page_number;
+    root_.element_bytes.reset();  // the error of an old estimate would weigh more and more
     page_rows_.erase(root.page_number);
     if (!read_page(root_.page_number, root)) return;
   }
@@ -800,6 +838,8 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
     root_ = {};
     return;
   }
+  if (count > root_.count / 2) root_.element_bytes.reset();
+  if (root_.element_bytes) subtract_element_bytes(measure_bytes(first_rank, count));
   if (!erase_in_subtree(root_.page_number, first_rank, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.
