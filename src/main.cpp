@@ -178,12 +178,13 @@ int run(int argc, char** argv) {
 
 int main(int argc, char** argv) {
   seshat::install_add_ons({
-      seshat::add_ons::types(),   // hashes, lists, sets, sorted sets, streams ...
-      seshat::add_ons::script(),  // EVAL and FCALL
-      seshat::add_ons::import(),  // DUMP, RESTORE, and what `seshat import` sends
-      seshat::add_ons::backup(),  // BGSAVE, and what `seshat backup` reads
-      seshat::add_ons::sql(),     // PostgreSQL
-      seshat::add_ons::http(),    // metrics, health probes and the live page
+      seshat::add_ons::types(),    // hashes, lists, sets, sorted sets, streams ...
+      seshat::add_ons::script(),   // EVAL and FCALL
+      seshat::add_ons::import(),   // DUMP, RESTORE, and what `seshat import` sends
+      seshat::add_ons::budgets(),  // caches, quotas and event streams
+      seshat::add_ons::backup(),   // BGSAVE, and what `seshat backup` reads
+      seshat::add_ons::sql(),      // PostgreSQL
+      seshat::add_ons::http(),     // metrics, health probes and the live page
   });
   seshat::set_up_signal_handling();
   seshat::reserve_standard_fds();

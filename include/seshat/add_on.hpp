@@ -19,6 +19,7 @@
 #include <cstdlib>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -30,6 +31,8 @@
 namespace seshat {
 
 struct Command;      // kv/command.hpp
+class Keyspace;      // kv/keyspace.hpp
+struct KeyEvent;     // kv/key_events.hpp
 class NodeAddOn;     // node/add_on.hpp
 struct NodeParts;    // likewise
 class ServerAddOn;   // server/add_on.hpp
@@ -52,6 +55,8 @@ struct AddOn {
   // These make its state for one node, and for one server. They may return null.
   std::unique_ptr<NodeAddOn> (*open_on_node)(const NodeParts&) = nullptr;
   std::unique_ptr<ServerAddOn> (*open_on_server)(ServerParts&) = nullptr;
+  // Runs at the end of a log entry whose events belong in event streams (format/database_rules.hpp).
+  void (*append_to_event_streams)(Keyspace&, const std::vector<KeyEvent>&) = nullptr;
   // Reserves what its commands need on each thread. The argument counts the shards that have a
   // thread of their own. After an error, the node stops.
   Result<void> (*reserve_for_threads)(std::size_t) = nullptr;
@@ -63,6 +68,8 @@ struct Metric {
   std::string_view type;  // "counter" or "gauge"
   std::string_view help;
   std::uint64_t value = 0;
+  std::optional<std::uint32_t> database =
+      {};  // the label "db"; list the samples of a name together
 };
 
 // What NodeAddOn and ServerAddOn have in common. No function may block, except close().
@@ -71,6 +78,8 @@ class AddOnPart {
   virtual ~AddOnPart() = default;
   // Does periodic work. An idle node ticks about once a second, and a busy one every 25 ms.
   virtual void tick() {}
+  // The event loop has ended an iteration. This runs for nearly every request, so keep it short.
+  virtual void on_iteration_end() {}
   // Appends its "key:value\r\n" lines of a section of INFO.
   virtual void append_info(std::string_view /*section*/, std::string& /*out*/) const {}
   virtual void append_metrics(std::vector<Metric>& /*out*/) const {}

@@ -14,6 +14,7 @@
 #include "seshat/add_on.hpp"
 #ifndef SESHAT_SEPARATE_UNITS
 #include "seshat/add_ons/backup.hpp"
+#include "seshat/add_ons/budgets.hpp"
 #include "seshat/add_ons/http.hpp"
 #include "seshat/add_ons/import.hpp"
 #include "seshat/add_ons/script.hpp"
@@ -27,13 +28,14 @@ namespace seshat::add_ons {
 AddOn types();
 AddOn script();
 AddOn import();
+AddOn budgets();
 AddOn backup();
 AddOn sql();
 AddOn http();
 #endif
 
 [[nodiscard]] inline std::vector<AddOn> all() {
-  return {types(), script(), import(), backup(), sql(), http()};
+  return {types(), script(), import(), budgets(), backup(), sql(), http()};
 }
 
 }  // namespace seshat::add_ons

@@ -25,6 +25,7 @@
 #include "seshat/format/error_codes.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/kv/apply.hpp"
+#include "seshat/kv/budgets/quota.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/commands.hpp"
 #include "seshat/kv/key_scope.hpp"
@@ -293,6 +294,8 @@ inline std::string limit_error_text(std::int64_t limit, const Command* command,
       return "ERR a slow write was killed by SCRIPT KILL" + rollback_suffix;
     case Outcome::kOutOfDisk:
       return std::string(kDiskFullError);
+    case Outcome::kQuotaReached:
+      return std::string(kQuotaError) + rollback_suffix;
     case Outcome::kKeyTooLarge:
       return too_large_error_text(OversizedArgument::kKey, limits) + rollback_suffix;
     case Outcome::kValueTooLarge:
@@ -534,6 +537,7 @@ inline void undo_if_limit_error(const CommandToApply& to_apply, std::string_view
       {"ERR value too large", Outcome::kValueTooLarge},
       {kChannelTooLargeError, Outcome::kChannelTooLarge},
       {kPatternTooSlowError, Outcome::kPatternTooSlow},
+      {kQuotaError, Outcome::kQuotaReached},
       {"ERR reply too large", Outcome::kReplyTooLarge}};
   for (const auto& [error_prefix, limit] : kLimitsByErrorPrefix) {
     if (reply.substr(1).starts_with(error_prefix)) to_apply.keyspace.mark_limit_exceeded(limit);
@@ -579,7 +583,12 @@ inline bool apply_command(const CommandToApply& to_apply) {
                    to_apply.database_count,
                    &to_apply};
     call.is_blocking_retry = to_apply.is_blocking_retry;
-    command->write(call);
+    if (command->has_flag(kDenyOom) && keyspace.is_quota_reached() &&
+        is_refused_by_quota(keyspace, command->name, args)) {
+      reply.error(kQuotaError);
+    } else {
+      command->write(call);
+    }
     if (!command->has_flag(kScripting))
       undo_if_limit_error(to_apply,
                           std::string_view(to_apply.reply).substr(reply_size_before_command));
@@ -587,7 +596,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
   }
   if (command->read == nullptr) return false;
   const std::uint32_t storage_number = keyspace.database_storage_number();
-  record_key_accesses(keyspace.key_access_times(), *command, args, storage_number);
+  record_key_accesses(keyspace.key_access_times(), *command, args, keyspace.selected_database());
   if (!to_apply.is_reply_awaited) return true;
   if (command->kind == CommandKind::kScan && keyspace.rows().budget().must_finish_quickly) {
     keyspace.rows().mark_over_budget();

@@ -220,6 +220,8 @@ class Node final : public LocalNode, private LeadershipObserver {
        std::bind_front(&Node::fail_fatally, this), std::bind_front(&Node::start_groups, this)},
       logger_};
   const std::uint64_t random_seed_ = environment_.random();
+  const std::shared_ptr<KeyAccessTimes> key_access_times_ =
+      std::make_shared<KeyAccessTimes>(KeyAccessTimes::bucket_count_for(config_.storage.memory_mb));
   LocalGroups groups_{*storage_, clock_};
   NodeAddOns add_ons_;
   std::unique_ptr<SnapshotExchange> snapshot_exchange_ = std::make_unique<SnapshotExchange>(
@@ -359,7 +361,7 @@ inline void Node::open_add_ons() {
   for (const AddOn& add_on : installed_add_ons()) {
     if (add_on.open_on_node == nullptr) continue;
     if (auto part =
-            add_on.open_on_node({config_, clock_, logger_, *storage_, cluster_member_,
+            add_on.open_on_node({config_, clock_, logger_, *storage_, cluster_member_, groups_,
                                  client_store_, disk_guard_, post_to_loop_, run_or_post, send_now}))
       add_ons_.push_back(std::move(part));
   }
@@ -384,8 +386,9 @@ inline Group& Node::make_group(const GroupInfo& info) {
                      ". If this repeats, start all members without cluster.auto_upgrade = false",
                  {{"group", group}, {"index", index}});
   };
-  Shard& shard = groups_.make_shard(info.id, {*storage_, clock_, cluster_member_.membership(),
-                                              post_to_loop_, on_key_events, on_too_old_entry});
+  Shard& shard =
+      groups_.make_shard(info.id, {*storage_, clock_, cluster_member_.membership(), post_to_loop_,
+                                   on_key_events, on_too_old_entry, key_access_times_});
   shard.set_key_event_classes(key_event_classes_);
   return shard;
 }
@@ -475,6 +478,7 @@ inline Node::~Node() {
 inline void Node::tick() {
   if (lifecycle_.fatal_error) return;
   lifecycle_.is_damaged = inbox_.is_damaged();
+  key_access_times_->set_current_time(clock_.now_ms());
   groups_.extend_timeouts_after_large_apply();
   groups_.probe_disk_if_stalled(cluster_member_.is_reading_metadata());
   for (const auto& [id, replica] : groups_.replicas()) tick_replica(*replica);
@@ -628,6 +632,7 @@ inline void Node::end_loop_iteration() {
   storage_->set_appends_deferred(true);
   groups_.end_loop_iteration();
   storage_->set_appends_deferred(false);
+  for (const auto& add_on : add_ons_) add_on->on_iteration_end();
   client_store_.wake_shard_change_waiters(false);
   if (request_forwarder_.has_writes_in_doubt()) request_forwarder_.resolve_writes_in_doubt();
   request_forwarder_.process_queued_reads();

@@ -77,7 +77,8 @@ struct Outcome {
     kChannelTooLarge = 5,
     kPatternTooSlow = 6,
     kReplyTooLarge = 7,
-    kKilled = 8,  // since 1.2: SCRIPT KILL has dropped the write
+    kKilled = 8,        // since 1.2: SCRIPT KILL has dropped the write
+    kQuotaReached = 9,  // since 2.0
   };
 
   // Indicates that a multi-shard transaction was refused because an import has made the database

@@ -30,7 +30,7 @@ enum KeyEventClass : KeyEventClasses {
   kHashEvents = 1U << 6,
   kSortedSetEvents = 1U << 7,
   kExpiredEvents = 1U << 8,
-  kEvictedEvents = 1U << 9,  // unused: Seshat never evicts keys
+  kEvictedEvents = 1U << 9,
   kStreamEvents = 1U << 10,
   kKeyMissEvents = 1U << 11,  // unused: Seshat does not report key misses
   kModuleEvents = 1U << 12,   // unused: Seshat has no modules
@@ -78,18 +78,22 @@ inline constexpr KeyEventClasses kClassesOfLetterA =
   return classes;
 }
 
-// Returns the letters for `classes`, in the order in which Redis shows them. As in Redis, "n" is
-// omitted if the result contains "A".
-[[nodiscard]] inline std::string format_key_event_classes(KeyEventClasses classes) {
+// Returns one letter for each of `classes`.
+[[nodiscard]] inline std::string format_each_key_event_class(KeyEventClasses classes) {
   std::string letters;
-  if ((classes & key_event_detail::kClassesOfLetterA) == key_event_detail::kClassesOfLetterA) {
-    letters = "A";
-    classes &= ~(key_event_detail::kClassesOfLetterA | kNewKeyEvents);
-  }
   for (const auto& [letter, event_class] : key_event_detail::kClassLetters) {
     if ((classes & event_class) != 0) letters += letter;
   }
   return letters;
+}
+
+// Returns the letters for `classes`, in the order in which Redis shows them. As in Redis, "n" is
+// omitted if the result contains "A".
+[[nodiscard]] inline std::string format_key_event_classes(KeyEventClasses classes) {
+  using key_event_detail::kClassesOfLetterA;
+  if ((classes & kClassesOfLetterA) != kClassesOfLetterA)
+    return format_each_key_event_class(classes);
+  return "A" + format_each_key_event_class(classes & ~(kClassesOfLetterA | kNewKeyEvents));
 }
 
 }  // namespace seshat

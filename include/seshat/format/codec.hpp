@@ -288,6 +288,37 @@ void describe(auto& field, SameIgnoringConst<DatabaseStateWithIndex> auto& index
   proto::DatabaseState::describe(field, indexed_state);
 }
 
+void describe(auto& field, SameIgnoringConst<DatabaseBudget> auto& budget) {
+  proto::DatabaseBudget::describe(field, budget);
+}
+
+void describe(auto& field, SameIgnoringConst<EventStream> auto& stream) {
+  proto::EventStream::describe(field, stream);
+}
+
+void describe(auto& field, SameIgnoringConst<DatabaseRules> auto& rules) {
+  proto::DatabaseRules::describe(field, rules, kMaxDatabases);
+}
+
+[[nodiscard]] inline bool is_valid(const DatabaseRules& rules) {
+  const auto is_valid_budget = [](const DatabaseBudget& budget) {
+    return budget.database < kMaxDatabases && budget.policy <= EvictionPolicy::kVolatileLru;
+  };
+  const auto is_valid_stream = [](const EventStream& stream) {
+    return stream.database < kMaxDatabases;
+  };
+  return std::ranges::all_of(rules.budgets, is_valid_budget) &&
+         std::ranges::all_of(rules.event_streams, is_valid_stream);
+}
+
+inline std::string encode(const DatabaseRules& rules) { return detail::encode_to_string(rules); }
+
+[[nodiscard]] inline std::optional<DatabaseRules> decode_database_rules(std::string_view bytes) {
+  DatabaseRules rules;
+  if (!read_record(bytes, rules) || !is_valid(rules)) return std::nullopt;
+  return rules;
+}
+
 void describe(auto& field, const AppliedState& state) {
   const bool stores_databases = must_store_database_states(state);
   // Writes each field of the schema. It leaves out what the decoder can derive.
@@ -300,6 +331,8 @@ void describe(auto& field, const AppliedState& state) {
       });
     } else if constexpr (std::is_same_v<T, raft::Configuration>) {
       if (state.configuration_index != Index{}) field(number, value);
+    } else if constexpr (std::is_same_v<T, DatabaseRules>) {
+      if (!value.is_default()) field(number, value);
     } else if (stores_databases || number != seshat_proto_AppliedState_next_storage_number_tag) {
       field(number, value);
     }
@@ -323,7 +356,7 @@ inline std::string encode(const AppliedState& state) { return detail::encode_to_
 inline Result<AppliedState> decode_applied_state(std::string_view bytes) {
   std::uint32_t version = 0;
   AppliedStateFields fields;
-  bool ok = read_record_and_version(bytes, fields, version);
+  bool ok = read_record_and_version(bytes, fields, version) && is_valid(fields.rules);
   AppliedState& state = fields;
   for (const DatabaseStateWithIndex& indexed_state : fields.databases) {
     ok = ok && indexed_state.database < kMaxDatabases;

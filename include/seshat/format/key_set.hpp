@@ -74,6 +74,11 @@ struct KeySet {
   }
 
   [[nodiscard]] bool empty() const { return slots.empty() && databases.empty(); }
+  [[nodiscard]] std::uint32_t slot_count() const {
+    std::uint32_t count = 0;
+    for (const SlotRange range : slots) count += range.last - range.first + 1U;
+    return count;
+  }
   // Returns the first range that ends at or after `slot`, or null if there is none.
   [[nodiscard]] const SlotRange* find_range_at_or_after(SlotOrDatabase slot) const {
     const auto found = std::ranges::lower_bound(

@@ -19,6 +19,7 @@
 #include <vector>
 
 #include "seshat/format/cluster_version.hpp"
+#include "seshat/format/database_rules.hpp"
 #include "seshat/format/databases.hpp"
 #include "seshat/format/key_set.hpp"
 #include "seshat/raft.hpp"
@@ -132,6 +133,7 @@ struct AppliedState {
   // While `is_importing` is set: the index of the database being imported, plus one, or 0 if all
   // databases are imported. Added in release 1.1.
   std::uint32_t imported_database_plus_one = 0;
+  DatabaseRules rules = {};
 
   [[nodiscard]] bool is_importing_all_databases() const {
     return is_importing && imported_database_plus_one == 0;
@@ -170,6 +172,30 @@ inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
     database_0_state.expiring_key_count -= other_state.expiring_key_count;
   });
   return database_0_state;
+}
+
+// Sets the size and the policy of a database's budget. A new budget must count the existing keys.
+inline void set_budget(AppliedState& state, const DatabaseBudget& settings) {
+  const bool is_new = find_by_database(state.rules.budgets, settings.database) == nullptr;
+  DatabaseBudget& budget = find_or_add_by_database(state.rules.budgets, settings.database);
+  budget.max_bytes = settings.max_bytes;
+  budget.policy = settings.policy;
+  if (is_new) budget.restart_count(database_state_of(state, settings.database).key_count == 0);
+}
+
+// Replaces all settings in `state.rules` by those of another shard, or of a backup.
+inline void adopt_rules(AppliedState& state, const DatabaseRules& rules) {
+  std::erase_if(state.rules.budgets, [&](const DatabaseBudget& budget) {
+    return find_by_database(rules.budgets, budget.database) == nullptr;
+  });
+  for (const DatabaseBudget& budget : rules.budgets) set_budget(state, budget);
+  std::vector<EventStream> streams = rules.event_streams;
+  for (EventStream& stream : streams) {
+    const EventStream* old_stream = find_by_database(state.rules.event_streams, stream.database);
+    stream.lost_event_count = old_stream != nullptr ? old_stream->lost_event_count : 0;
+  }
+  state.rules.event_streams = std::move(streams);
+  state.rules.has_chosen_budgets = rules.has_chosen_budgets;
 }
 
 // ---- Operations: what a log entry does to the state machine -------------------------------------
@@ -836,6 +862,8 @@ enum class EncodedMessageKind : std::uint8_t {
   kShardReport = 15,
   kSqlReport = 16,
   kSqlTunnel = 17,
+  kKeyAccesses = 22,  // since 2.0
+  // The range of the kinds with consecutive numbers
   kFirst = kRemoteRead,
   kLast = kSqlTunnel,
 };

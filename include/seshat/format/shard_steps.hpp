@@ -26,6 +26,7 @@ struct KeyCount {
   std::uint32_t database = 0;
   std::uint64_t key_count = 0;
   std::uint64_t expiring_key_count = 0;  // number of keys with a time to live
+  DataSize size = {};                    // since 2.0; 0: unknown
 };
 
 // One log entry of the protocol that moves keys from a source shard to a target shard.
@@ -63,6 +64,7 @@ struct MoveStep {
   bool is_move_committed = false;  // in a kFinish step: whether the move succeeded
   // The target shard's key counts; set in the source's kFinish.
   std::vector<KeyCount> moved_key_counts = {};
+  std::string rules = {};  // in a kComplete step: the source's encoded DatabaseRules
 };
 
 // Records which keys a shard serves, and the state of the shard's latest move.

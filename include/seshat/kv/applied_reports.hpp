@@ -8,6 +8,7 @@
 //   ReadyKeys                the keys that have gained elements; server/blocked_clients.hpp wakes
 //                            the clients that are blocked on them (BLPOP, XREAD)
 //   DatabaseStorageNumbers   the number that identifies each database in row keys
+//   PublishedRules           the budgets and event streams of the databases
 //
 // Every node reports the entries that it applies, no matter which node proposed them. So clients
 // also learn of writes that were sent to other nodes, and can wait on any node.
@@ -115,6 +116,33 @@ class ApplyReportQueue {
   std::atomic<bool> has_queued_reports_{false};
   std::mutex mutex_;  // guards `queued_reports_`
   std::deque<std::pair<Index, Report>> queued_reports_;
+};
+
+// A shard's DatabaseRules as of the last visible batch. Any thread may read them.
+class PublishedRules {
+ public:
+  void publish(const DatabaseRules& rules) {
+    if (rules.is_default() && is_default_) return;
+    const std::lock_guard lock(mutex_);
+    rules_ = rules;
+    is_default_ = rules.is_default();
+    needs_leader_ = std::ranges::any_of(rules.budgets, [](const DatabaseBudget& budget) {
+      return !budget.is_counted() || budget.needs_eviction();
+    });
+  }
+  [[nodiscard]] DatabaseRules latest() const {
+    const std::lock_guard lock(mutex_);
+    return rules_;
+  }
+  [[nodiscard]] bool is_default() const { return is_default_; }
+  // Returns whether the leader must count or evict keys.
+  [[nodiscard]] bool needs_leader() const { return needs_leader_; }
+
+ private:
+  mutable std::mutex mutex_;  // guards `rules_`
+  DatabaseRules rules_;
+  std::atomic<bool> is_default_{true};
+  std::atomic<bool> needs_leader_{false};
 };
 
 // The keys that applied log entries have changed, for invalidating client-side caches.

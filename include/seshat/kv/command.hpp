@@ -313,7 +313,7 @@ enum class CommandKind : std::uint8_t {
 enum CommandFlag : std::uint32_t {
   kWrite = 1U << 0,
   kReadOnly = 1U << 1,
-  kDenyOom = 1U << 2,  // the command can add data, so it is refused on a full disk
+  kDenyOom = 1U << 2,  // the command can add data, so a full disk or quota refuses it
   kAdmin = 1U << 3,
   kNoScript = 1U << 4,
   kLoading = 1U << 5,
@@ -617,14 +617,13 @@ void for_each_key(const Command& command, Args args, Visit visit) {
   for_each_key_position(command, args, [&](std::size_t position) { visit(args[position]); });
 }
 
-// Updates the last access times of the command's keys in the database with this `storage_number`.
-// Does nothing if `access_times` is null.
+// Updates the last access times of the command's keys. Does nothing if `access_times` is null.
 inline void record_key_accesses(KeyAccessTimes* access_times, const Command& command, Args args,
-                                std::uint32_t storage_number) {
-  if (access_times == nullptr || !access_times->is_recording() || command.has_flag(kNoTouch))
+                                std::uint32_t database) {
+  if (access_times == nullptr || !access_times->records(database) || command.has_flag(kNoTouch))
     return;
   for_each_key(command, args,
-               [&](std::string_view key) { access_times->record_access(storage_number, key); });
+               [&](std::string_view key) { access_times->record_read(database, key); });
 }
 
 // Returns whether a blocking command pushes the popped element to its second key, as BLMOVE and

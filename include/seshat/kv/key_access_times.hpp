@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/key_access_times.hpp - the last access times of keys on this node, for OBJECT IDLETIME.
+// seshat/kv/key_access_times.hpp - when keys were last used, for eviction and OBJECT IDLETIME.
 //
-//   reads, log entries ──> record_access(key) ──> stores the time in the key's hash bucket
-//   OBJECT IDLETIME    ──> idle_seconds(key)  ──> reads that bucket
+//   reads        ──> record_read(key) ──┬──> the time in the key's hash bucket ──> idle_ms(key)
+//   log entries  ──> record_hash()    ──┘            ^
+//   take_unshared_hashes() ──> other nodes ──> record_hash()
 //
-// A node starts recording at its first OBJECT IDLETIME, because most nodes never need the times.
-// Keys in the same bucket share one time, so the reported idle time may be too short, but never too
-// long.
+// A node records the keys of databases that evict. Its first OBJECT IDLETIME makes it record all
+// keys. Keys in the same bucket share one time, also across databases. So an idle time may be too
+// short, but never too long.
 //
-// Memory:  4 MB, allocated by the first OBJECT IDLETIME.
+// Memory:  4 bytes for each bucket, allocated when the recording starts.
 // Threads: any.
 #ifndef SESHAT_KV_KEY_ACCESS_TIMES_HPP
 #define SESHAT_KV_KEY_ACCESS_TIMES_HPP
@@ -18,70 +19,121 @@
 #include <atomic>
 #include <cstddef>
 #include <cstdint>
-#include <memory>
 #include <mutex>
+#include <optional>
 #include <string_view>
+#include <utility>
+#include <vector>
 
 #include "seshat/base/hash.hpp"
-#include "seshat/base/random.hpp"
+#include "seshat/format/databases.hpp"
 
 namespace seshat {
 
-// Approximate last access times of keys, for OBJECT IDLETIME.
+// Approximate last access times of keys on one node.
 class KeyAccessTimes {
  public:
+  static constexpr std::uint64_t kResolutionMs = 64;
+
+  explicit KeyAccessTimes(std::size_t bucket_count = 1 << 20) : bucket_count_(bucket_count) {}
+  // Returns the buckets for a node with this storage.memory_mb: 1/64 of the memory, up to 64 MB.
+  [[nodiscard]] static std::size_t bucket_count_for(std::uint64_t memory_mb) {
+    return std::clamp<std::size_t>(memory_mb, 64, 4096) << 12;
+  }
+
   // Sets the current time, from a monotonic clock. The owner calls this at least once a second.
   void set_current_time(std::uint64_t now_ms) {
-    now_s_.store(static_cast<std::uint32_t>(now_ms / 1000), std::memory_order_relaxed);
+    now_.store(static_cast<Time>(now_ms / kResolutionMs + 1), std::memory_order_relaxed);
   }
+  // Sets whether `database` evicts keys.
+  void set_evicting(std::uint32_t database, bool evicts) {
+    if (evicts) start_recording();
+    is_evicting_[database].store(evicts, std::memory_order_release);
+  }
+  // Returns whether any keys are recorded.
   [[nodiscard]] bool is_recording() const { return is_recording_.load(std::memory_order_acquire); }
-  // Records that `key` is used now, in the database with this
-  // `storage_number`. Requires is_recording().
-  void record_access(std::uint32_t storage_number, std::string_view key) {
-    const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    std::atomic<std::uint32_t>& last_access_s = access_time_bucket(storage_number, key);
-    std::uint32_t previous_access_s = last_access_s.load(std::memory_order_relaxed);
-    while (previous_access_s < now_s && !last_access_s.compare_exchange_weak(
-                                            previous_access_s, now_s, std::memory_order_relaxed)) {
+  [[nodiscard]] bool records(std::uint32_t database) const {
+    return is_evicting_[database].load(std::memory_order_acquire) ||
+           all_recorded_since_.load(std::memory_order_acquire) != 0;
+  }
+
+  // Nodes exchange this hash, so a change needs a new cluster version.
+  [[nodiscard]] static std::uint32_t hash_of(std::string_view key) {
+    constexpr std::uint64_t kGoldenRatio = 0x9e3779b97f4a7c15;
+    const std::uint64_t hash = fnv1a(key);
+    return static_cast<std::uint32_t>((hash ^ hash >> 32) * kGoldenRatio >> 32);
+  }
+  // Records that a key is used now. Returns whether that is its first use in about this second.
+  // Requires is_recording().
+  bool record_hash(std::uint32_t hash) {
+    const Time now = now_.load(std::memory_order_relaxed);
+    std::atomic<Time>& last_access = buckets_[hash % bucket_count_];
+    Time previous = last_access.load(std::memory_order_relaxed);
+    while (previous < now &&
+           !last_access.compare_exchange_weak(previous, now, std::memory_order_relaxed)) {
     }
+    return previous / kTimesPerSecond != now / kTimesPerSecond;
+  }
+  // Records a read, of which the other nodes know nothing. Requires records(database).
+  void record_read(std::uint32_t database, std::string_view key) {
+    const std::uint32_t hash = hash_of(key);
+    if (!record_hash(hash) || !is_evicting_[database].load(std::memory_order_relaxed)) return;
+    const std::lock_guard lock(mutex_);
+    if (unshared_hashes_.size() < kMaxUnsharedHashes) unshared_hashes_.push_back(hash);
+  }
+  // Returns the keys that record_read() has seen since the last call.
+  [[nodiscard]] std::vector<std::uint32_t> take_unshared_hashes() {
+    const std::lock_guard lock(mutex_);
+    return std::exchange(unshared_hashes_, {});
+  }
+
+  // Returns the time since the last recorded use of `key`, or nullopt if there was none.
+  [[nodiscard]] std::optional<std::uint64_t> idle_ms(std::string_view key) const {
+    const Time time = is_recording() ? last_access_of(key) : 0;
+    return time != 0 ? std::optional(elapsed_ms_since(time)) : std::nullopt;
   }
   // Returns a lower bound for the seconds since `key` was last used. The first call starts the
-  // recording of access times. The result is reduced by 2 s, because times are rounded down and the
-  // clock may lag by a second.
-  [[nodiscard]] std::uint32_t idle_seconds(std::uint32_t storage_number, std::string_view key) {
-    std::call_once(start_recording_once_, [this] { start_recording(); });
-    const std::uint32_t last_access_s =
-        std::max(recording_started_at_s_,
-                 access_time_bucket(storage_number, key).load(std::memory_order_relaxed));
-    const std::uint32_t now_s = now_s_.load(std::memory_order_relaxed);
-    constexpr std::uint32_t kClockSlackSeconds = 2;
-    return now_s > last_access_s + kClockSlackSeconds ? now_s - last_access_s - kClockSlackSeconds
-                                                      : 0;
+  // recording of all keys. The result is reduced by 2 s, because the clock may lag.
+  [[nodiscard]] std::uint32_t idle_seconds(std::string_view key) {
+    constexpr std::uint64_t kClockSlackSeconds = 2;
+    start_recording();
+    Time never = 0;
+    all_recorded_since_.compare_exchange_strong(never, now_.load(std::memory_order_relaxed));
+    const std::uint64_t seconds =
+        (elapsed_ms_since(std::max(all_recorded_since_.load(), last_access_of(key))) +
+         kResolutionMs) /
+        1000;
+    return static_cast<std::uint32_t>(seconds - std::min(seconds, kClockSlackSeconds));
   }
 
  private:
-  static constexpr std::size_t kBucketCount = std::size_t{1} << 20;
-  // The last access time of each hash bucket, in seconds; 0 if no access was recorded.
-  using AccessTimes = std::array<std::atomic<std::uint32_t>, kBucketCount>;
+  using Time = std::uint32_t;  // in units of kResolutionMs; 0: never
+  static constexpr Time kTimesPerSecond = 16;
+  // Further reads are not shared until the next take_unshared_hashes().
+  static constexpr std::size_t kMaxUnsharedHashes = 1 << 16;
 
-  // Returns the last access time, in seconds, of the hash bucket of `key`. `storage_number`
-  // identifies the key's database.
-  [[nodiscard]] std::atomic<std::uint32_t>& access_time_bucket(std::uint32_t storage_number,
-                                                               std::string_view key) {
-    return (*last_access_times_)[(fnv1a(key) + storage_number * kSplitmix64Step) % kBucketCount];
-  }
   void start_recording() {
-    last_access_times_ = std::make_unique<AccessTimes>();
-    recording_started_at_s_ = now_s_.load(std::memory_order_relaxed);
-    is_recording_.store(true, std::memory_order_release);
+    std::call_once(start_recording_once_, [this] {
+      buckets_ = std::vector<std::atomic<Time>>(bucket_count_);
+      is_recording_.store(true, std::memory_order_release);
+    });
+  }
+  [[nodiscard]] Time last_access_of(std::string_view key) const {
+    return buckets_[hash_of(key) % bucket_count_].load(std::memory_order_relaxed);
+  }
+  [[nodiscard]] std::uint64_t elapsed_ms_since(Time time) const {
+    return (std::max(now_.load(std::memory_order_relaxed), time) - time) * kResolutionMs;
   }
 
-  std::atomic<std::uint32_t> now_s_{0};
+  const std::size_t bucket_count_;
+  std::atomic<Time> now_{1};
   std::atomic<bool> is_recording_{false};
   std::once_flag start_recording_once_;
-  // `last_access_times_` and `recording_started_at_s_` do not change once `is_recording_` is set.
-  std::unique_ptr<AccessTimes> last_access_times_;
-  std::uint32_t recording_started_at_s_ = 0;
+  std::vector<std::atomic<Time>> buckets_;  // keeps its size once `is_recording_` is set
+  std::atomic<Time> all_recorded_since_{0};
+  std::array<std::atomic<bool>, kMaxDatabases> is_evicting_{};
+  std::mutex mutex_;  // guards `unshared_hashes_`
+  std::vector<std::uint32_t> unshared_hashes_;
 };
 
 }  // namespace seshat

@@ -9,7 +9,10 @@
 // subscribers. Messages that scripts publish are delivered the same way, so nodes need not forward
 // them.
 //
-// Cost:    one comparison for each change while notify-keyspace-events is empty.
+// A database may also append its events to a stream. These events are the same on every replica,
+// whatever its notify-keyspace-events is.
+//
+// Cost:    one comparison for each change while nobody needs the events.
 // Threads: the thread that applies entries. Any thread may call set_enabled_event_classes().
 #ifndef SESHAT_KV_KEY_EVENTS_HPP
 #define SESHAT_KV_KEY_EVENTS_HPP
@@ -144,6 +147,7 @@ inline constexpr auto kEventNamesByCommand = std::to_array<CommandEventNames>({
     {"rpushx", kListEvents, "rpush"},
     {"sadd", kSetEvents, "sadd"},
     {"sdiffstore", kSetEvents, "sdiffstore"},
+    {"seshat.budget", kEvictedEvents, "evicted", {}, {}, {}, {}, true},
     {"seshat.xrestore", kGenericEvents, "restore"},
     {"set", kStringEvents, "set", "expire"},
     {"setbit", kStringEvents, "setbit"},
@@ -199,12 +203,17 @@ class KeyEventCollector {
   // ---- While entries are applied
   // Starts collecting the events of the log entry `index`. If the entry is being retried, drops the
   // old events from `index` onwards.
-  void begin_log_entry(raft::Index index, PubSubMessageId preceding_message_id = {}) {
+  void begin_log_entry(raft::Index index, PubSubMessageId preceding_message_id = {},
+                       const std::vector<EventStream>* streams = nullptr) {
     drop_events_from_index(index);
     entry_index_ = index;
     preceding_message_id_ = preceding_message_id;
     has_published_message_ = false;
-    are_notifications_on_ = (enabled_event_classes_ & (kKeyspaceEvents | kKeyeventEvents)) != 0;
+    const KeyEventClasses classes = enabled_event_classes_;
+    published_classes_ = (classes & (kKeyspaceEvents | kKeyeventEvents)) != 0 ? classes : 0;
+    streams_ = streams != nullptr && !streams->empty() ? streams : nullptr;
+    stream_events_.clear();
+    are_notifications_on_ = published_classes_ != 0 || streams_ != nullptr;
     if (are_notifications_on_) event_names_ = source_key_event_names_ = {};
   }
   // Returns whether keyspace notifications are on for the current log entry.
@@ -231,14 +240,24 @@ class KeyEventCollector {
   void on_key_expired(std::uint32_t database, std::string_view key) {
     add_if_enabled(kExpiredEvents, "expired", database, key);
   }
-  // Records one keyspace event if its class is enabled in notify-keyspace-events. Use this function
+  // Records one keyspace event if notify-keyspace-events or a stream has its class. Use this function
   // for events that the table kEventNamesByCommand does not cover.
   void add_if_enabled(KeyEventClass event_class, std::string_view name, std::uint32_t database,
                       std::string_view key) {
-    if ((enabled_event_classes_ & event_class) == 0 || name.empty()) return;
+    if (name.empty()) return;
+    const EventStream* stream =
+        streams_ != nullptr ? find_by_database(*streams_, database) : nullptr;
+    if (stream != nullptr && (stream->event_classes & event_class) != 0 && key != stream->key)
+      stream_events_.push_back({entry_index_, std::string(name), std::string(key), database});
+    if ((published_classes_ & event_class) == 0) return;
     events_.push_back({entry_index_, std::string(name), std::string(key), database,
                        KeyEvent::Kind::kChange, preceding_message_id_});
   }
+  // Removes and returns the events that the current entry must append to streams.
+  [[nodiscard]] std::vector<KeyEvent> take_stream_events() {
+    return std::exchange(stream_events_, {});
+  }
+  [[nodiscard]] bool has_stream_events() const { return !stream_events_.empty(); }
   // Records a message that a script has published.
   void on_message_published(bool is_sharded, std::string_view channel, std::string_view message) {
     const auto kind = is_sharded ? KeyEvent::Kind::kShardMessage : KeyEvent::Kind::kMessage;
@@ -270,6 +289,9 @@ class KeyEventCollector {
 
   std::atomic<KeyEventClasses> enabled_event_classes_{0};
   bool are_notifications_on_ = false;
+  KeyEventClasses published_classes_ = 0;              // for the current entry
+  const std::vector<EventStream>* streams_ = nullptr;  // null if there are none
+  std::vector<KeyEvent> stream_events_;
   raft::Index entry_index_;
   // The Pub/Sub message that subscribers must get before any message from this log entry.
   PubSubMessageId preceding_message_id_;

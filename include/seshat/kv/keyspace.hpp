@@ -36,6 +36,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
+#include "seshat/kv/budgets/key_size.hpp"
 #include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
@@ -73,6 +74,11 @@ inline constexpr std::string_view kImportInProgressReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
     "--finish`\r\n";
 
+// The error for a write that would add to a full database. It begins as that of Redis does.
+inline constexpr std::string_view kQuotaError =
+    "OOM command not allowed: the database has reached its quota; delete keys, or raise it with "
+    "SESHAT.BUDGET SET";
+
 // An observer of the keys that a log entry uses (kv/shards/moved_rows.hpp).
 class KeyAccessObserver {
  public:
@@ -85,8 +91,8 @@ class KeyAccessObserver {
   ~KeyAccessObserver() = default;
 };
 
-// Reads and writes Redis keys while a log entry is applied. It also keeps the key counts and the
-// expiry index up to date.
+// Reads and writes Redis keys while a log entry is applied. It also keeps the key counts, the sizes
+// of databases with a budget, and the expiry index up to date.
 class Keyspace {
  public:
   static constexpr std::uint64_t kNeverExpires = ~std::uint64_t{0};
@@ -193,6 +199,28 @@ class Keyspace {
   // Exchanges the keys of two databases, in constant time.
   void swap_databases(std::uint32_t first_database, std::uint32_t second_database);
 
+  // ---- Budgets and event streams (format/database_rules.hpp)
+  [[nodiscard]] DatabaseRules& rules() { return applied_state_.rules; }
+  void set_budget(const DatabaseBudget& settings) { seshat::set_budget(applied_state_, settings); }
+  // Returns the budget of the selected database, or null.
+  [[nodiscard]] DatabaseBudget* database_budget() {
+    return find_by_database(applied_state_.rules.budgets, selected_database_);
+  }
+  // Returns whether the selected database refuses writes that add data. A full database has a
+  // reserve as large as its quota, so that workers can finish their jobs. An entry may use the
+  // reserve after it has removed something, or after allow_quota_reserve().
+  [[nodiscard]] bool is_quota_reached() {
+    const DatabaseBudget* budget = database_budget();
+    return budget != nullptr && !ignores_quotas_ &&
+           budget->unevictable_bytes() / (may_use_quota_reserve_ ? 2 : 1) > budget->limit_bytes();
+  }
+  void allow_quota_reserve() { may_use_quota_reserve_ = true; }
+  // For writes that were promised earlier, and must not fail now.
+  void ignore_quotas() { ignores_quotas_ = true; }
+  // Stores the size of a large collection in its header, and returns the size of the key. Clients
+  // see no change. The key must lie after DatabaseBudget::counted_position.
+  [[nodiscard]] DataSize measure_uncounted_key(std::string_view key);
+
   // ---- Keys of the selected database
   // Returns the value of `key`, or null if the key is absent or has expired. The result is valid
   // until the next call of get(), put() or erase().
@@ -297,6 +325,7 @@ class Keyspace {
   void assign_new_storage_number() {
     applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
     applied_state_.databases[selected_database_] = {applied_state_.next_storage_number++, 0, 0};
+    if (DatabaseBudget* budget = database_budget()) budget->restart_count(true);
     select(selected_database_);
   }
   // Adds `delta` to the total key count and to the selected database's key count. Database 0
@@ -325,7 +354,7 @@ class Keyspace {
     if (reports.should_report_batch()) changed_keys_ = &reports.batch_report();
   }
 
-  // ---- For OBJECT IDLETIME
+  // ---- For eviction and OBJECT IDLETIME
   void attach_observer(KeyAccessTimes& access_times) {
     if (access_times.is_recording()) key_access_times_ = &access_times;
   }
@@ -376,6 +405,8 @@ class Keyspace {
   // Updates the expiry index and the count of expiring keys for a change to the loaded key.
   // `new_value` is null if the key is being removed.
   void update_expiry_index(const StoredValue* new_value);
+  // Updates the size of the database likewise.
+  void update_database_size(DatabaseBudget& budget, const StoredValue* new_value);
   // Reports the keyspace events for the expiry of the loaded key, or of all its hash fields.
   void add_expiry_events();
   // Records the keyspace notifications for a write to the loaded key.
@@ -457,11 +488,13 @@ class Keyspace {
   std::uint32_t database_storage_number_;
   ReadyKeyReports* ready_key_reports_ = nullptr;  // null until a client blocks on a key
   ChangedKeys* changed_keys_ = nullptr;
-  KeyAccessTimes* key_access_times_ = nullptr;  // null until the first OBJECT IDLETIME
+  KeyAccessTimes* key_access_times_ = nullptr;  // null until they are recorded
   ScriptCallRecorder* script_call_recorder_ = nullptr;
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   bool skips_next_stream_wakeup_ = false;
+  bool may_use_quota_reserve_ = false;
+  bool ignores_quotas_ = false;
   ScriptCompileTracker script_compile_tracker_;
 };
 
@@ -520,7 +553,8 @@ inline Lookup read_watch_token(const OrderedMap& map, std::string_view key,
 inline void Keyspace::load_key(std::string_view key) {
   if (key_access_observer_ != nullptr) key_access_observer_->on_key_access(selected_database_, key);
   if (is_key_loaded_ && loaded_key_ == key) return;
-  if (key_access_times_ != nullptr) key_access_times_->record_access(database_storage_number_, key);
+  if (key_access_times_ != nullptr && key_access_times_->records(selected_database_))
+    key_access_times_->record_hash(KeyAccessTimes::hash_of(key));
   loaded_key_.assign(key);
   build_value_row_key(database_storage_number_, slot_of(key), key, loaded_row_key_);
   const Lookup lookup =
@@ -574,6 +608,31 @@ inline void Keyspace::update_expiry_index(const StoredValue* new_value) {
   schedule_expiry_scan(new_expiry_ms);
 }
 
+inline void Keyspace::update_database_size(DatabaseBudget& budget, const StoredValue* new_value) {
+  const DataSize old_size =
+      loaded_row_exists_ ? size_of_key(loaded_key_, loaded_value_) : DataSize{};
+  const DataSize new_size =
+      new_value != nullptr ? size_of_key(loaded_key_, *new_value) : DataSize{};
+  if (new_size.bytes < old_size.bytes) allow_quota_reserve();
+  if (!budget.is_counted() &&
+      parse_value_row_key(loaded_row_key_)->slot_and_hash >= budget.counted_position)
+    return;
+  budget.size.subtract(old_size);
+  budget.size.add(new_size);
+}
+
+inline DataSize Keyspace::measure_uncounted_key(std::string_view key) {
+  load_key(key);
+  if (!loaded_row_exists_) return {};
+  StoredValue value = loaded_value_;
+  std::string header;
+  if (!measure_if_needed(budgeted_rows_, value, header)) mark_read_failed();
+  codec::encode(value, value_buffer_);
+  unbudgeted_rows_.put(loaded_row_key_, value_buffer_);
+  is_key_loaded_ = false;
+  return size_of_key(key, value);
+}
+
 inline void Keyspace::add_expiry_events() {
   if (loaded_value_.expires_at_ms.value_or(kNeverExpires) <= expiry_cutoff_ms())
     return key_event_collector_->on_key_expired(selected_database_, loaded_key_);
@@ -605,6 +664,10 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
       try_write_separate_string(data, header)) {
     new_value.type = ValueType::kPagedString;
     new_value.data = header;
+  }
+  if (DatabaseBudget* budget = database_budget()) {
+    if (!measure_if_needed(budgeted_rows_, new_value, header)) mark_read_failed();
+    update_database_size(*budget, &new_value);
   }
   mark_old_pages_as_garbage(new_value);
   codec::encode(new_value, value_buffer_);
@@ -652,6 +715,7 @@ inline bool Keyspace::erase(std::string_view key, PageHandling page_handling) {
     existed ? key_event_collector_->on_key_removed(selected_database_, key) : add_expiry_events();
   }
   update_expiry_index(nullptr);
+  if (DatabaseBudget* budget = database_budget()) update_database_size(*budget, nullptr);
   unbudgeted_rows_.erase(loaded_row_key_);
   budgeted_rows_.charge_row_overhead(key);
   (void)budgeted_rows_.try_charge_work(kWorkPerChangedRow);
@@ -810,6 +874,10 @@ inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t
   applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
   applied_state_.databases[first_database] = second_state;
   applied_state_.databases[second_database] = first_state;
+  for (const std::uint32_t database : {first_database, second_database}) {
+    if (DatabaseBudget* budget = find_by_database(applied_state_.rules.budgets, database))
+      budget->restart_count(database_state_of(applied_state_, database).key_count == 0);
+  }
   select(selected_database_);
 }
 

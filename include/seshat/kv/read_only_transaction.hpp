@@ -70,7 +70,7 @@ inline Lookup run_transaction_part(const ReadCall& part, KeyAccessTimes* access_
   if (command == nullptr || !is_plain_key_read(*command) ||
       !has_valid_arity(*command, part.args.size()))
     return Lookup::kAbsent;
-  record_key_accesses(access_times, *command, part.args, part.database_storage_number);
+  record_key_accesses(access_times, *command, part.args, part.database);
   return command->read(part, reply);
 }
 

@@ -60,8 +60,13 @@ struct LiveShard {
   // Keeps the rows, their storage numbers, the access state and the applied time from changing.
   // Hold it for one short read.
   std::mutex* visibility_mutex = nullptr;
-  const DatabaseStorageNumbers* storage_numbers = nullptr;  // any thread may use these two
-  KeyAccessTimes* key_access_times = nullptr;               // for OBJECT IDLETIME; may be null
+  const DatabaseStorageNumbers* storage_numbers = nullptr;  // any thread may use these three
+  KeyAccessTimes* key_access_times = nullptr;               // may be null
+  const PublishedRules* rules = nullptr;                    // may be null
+
+  [[nodiscard]] DatabaseRules latest_rules() const {
+    return rules != nullptr ? rules->latest() : DatabaseRules{};
+  }
 };
 
 // Executes reads for nodes that have no replica (server/requests/remote_reads.hpp).

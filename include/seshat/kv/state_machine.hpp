@@ -22,6 +22,7 @@
 #include <atomic>
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <optional>
 #include <span>
 #include <string>
@@ -37,6 +38,7 @@
 #include "seshat/format/records.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/apply.hpp"
+#include "seshat/kv/budgets/quota.hpp"
 #include "seshat/kv/carried_reads.hpp"
 #include "seshat/kv/entry_batch.hpp"
 #include "seshat/kv/key_access_times.hpp"
@@ -56,6 +58,11 @@ namespace seshat {
 // The state machine of a data group, which holds keys and values.
 class KeyValueStateMachine final : public StateMachine {
  public:
+  KeyValueStateMachine() = default;
+  // The shards of a node share one record of access times.
+  explicit KeyValueStateMachine(std::shared_ptr<KeyAccessTimes> key_access_times)
+      : key_access_times_(std::move(key_access_times)) {}
+
   using StateMachine::apply;
   [[nodiscard]] Result<std::vector<Outcome>> apply(Batch& batch,
                                                    const std::vector<raft::Entry>& entries,
@@ -89,8 +96,9 @@ class KeyValueStateMachine final : public StateMachine {
   // Returns the reports of changed keys, used to invalidate client-side caches.
   [[nodiscard]] ChangedKeyReports& changed_key_reports() { return changed_key_reports_; }
   [[nodiscard]] UserChangeQueue& user_change_queue() { return user_change_queue_; }
-  // Returns the access times of keys, for OBJECT IDLETIME. Thread-safe.
-  [[nodiscard]] KeyAccessTimes& key_access_times() { return key_access_times_; }
+  // Both are thread-safe.
+  [[nodiscard]] KeyAccessTimes& key_access_times() { return *key_access_times_; }
+  [[nodiscard]] const PublishedRules& rules() const { return published_rules_; }
   // Sets the callback for keyspace notifications. The callback runs on the thread that applies
   // entries, once the changes are visible. It must be set before the first entry is applied.
   void set_key_event_handler(std::function<void(std::vector<KeyEvent>)> on_events) {
@@ -159,6 +167,7 @@ class KeyValueStateMachine final : public StateMachine {
                              BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
   [[nodiscard]] Result<Outcome> apply_with_carried_reads(const EntryContext& context);
+  void append_to_event_streams(Keyspace& keyspace);
   // Turns the exceeded limit of the last entry into kRetry, if another attempt may succeed.
   void allow_retry(Outcome& outcome, const raft::Entry& entry, const ApplyOptions& options,
                    Batch& batch);
@@ -239,7 +248,8 @@ class KeyValueStateMachine final : public StateMachine {
   ReadyKeyReports ready_key_reports_;
   // Reports the changed keys, to invalidate client-side caches.
   ChangedKeyReports changed_key_reports_;
-  KeyAccessTimes key_access_times_;
+  std::shared_ptr<KeyAccessTimes> key_access_times_ = std::make_shared<KeyAccessTimes>();
+  PublishedRules published_rules_;
   UserChangeQueue user_change_queue_;
   // Maintains the shard's key locks and key ownership.
   AccessStateWriter access_state_writer_;
@@ -280,6 +290,7 @@ inline Result<AppliedState> KeyValueStateMachine::load_state(const OrderedMap& m
 
 inline void KeyValueStateMachine::publish_applied_state() {
   database_storage_numbers_.publish(state_.databases);
+  published_rules_.publish(state_.rules);
   applied_time_ms_ = state_.time_ms;
   applied_cluster_version_.store(state_.cluster_version, std::memory_order_release);
   may_have_expiring_keys_ = state_.key_count != 0 && !state_.is_importing_all_databases();
@@ -412,8 +423,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
   keyspace.attach_observer(ready_key_reports_);
   keyspace.attach_observer(changed_key_reports_);
-  keyspace.attach_observer(key_access_times_);
-  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message);
+  keyspace.attach_observer(*key_access_times_);
+  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message,
+                                       &state_.rules.event_streams);
   keyspace.attach_observer(key_event_collector_);
   const bool is_origin_awaited = options.awaited_entries.includes(decoded_operation_.origin);
   const bool is_reply_awaited = is_origin_awaited || options.awaited_entries.includes(entry.index);
@@ -425,6 +437,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
           : Outcome{.kind = Outcome::Kind::kRetry,
                     .reply = std::string(is_reply_awaited ? payload : ""),
                     .detail = entry.index};
+  if (key_event_collector_.has_stream_events() && outcome &&
+      outcome->kind != Outcome::Kind::kLimitExceeded)
+    append_to_event_streams(keyspace);
   if (keyspace.is_over_budget()) {
     if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     outcome = Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
@@ -454,6 +469,17 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       std::min(earliest_expiry_in_batch_ms_, keyspace.earliest_new_expiry_ms());
   if (keyspace.new_expiry_count() != 0) new_expiry_count_ += keyspace.new_expiry_count();
   return outcome;
+}
+
+// The events do not count against the entry's limits, because they must not make it fail. An import
+// adds none: it brings the stream of its source.
+inline void KeyValueStateMachine::append_to_event_streams(Keyspace& keyspace) {
+  const std::vector<KeyEvent> events = key_event_collector_.take_stream_events();
+  if (keyspace.is_over_budget() || keyspace.failed() || keyspace.is_import_batch()) return;
+  keyspace.rows().set_budget({Budget::kUnlimited});
+  for (const AddOn& add_on : installed_add_ons()) {
+    if (add_on.append_to_event_streams != nullptr) add_on.append_to_event_streams(keyspace, events);
+  }
 }
 
 inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& outcome,
@@ -587,6 +613,11 @@ inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext&
 inline Outcome KeyValueStateMachine::apply_set(const Operation& operation, Keyspace& keyspace) {
   if (keyspace.is_locked_by_import())
     return {Outcome::Kind::kReply, 0, std::string(kImportInProgressReply)};
+  if (keyspace.is_quota_reached() &&
+      is_refused_by_quota(
+          keyspace, "set",
+          std::array<std::string_view, 3>{"set", operation.arguments[0], operation.arguments[1]}))
+    return {Outcome::Kind::kReply, 0, "-" + std::string(kQuotaError) + "\r\n"};
   static constexpr std::array<std::string_view, 1> kSetCommandName = {"set"};
   keyspace.set_event_names_for_command(kSetCommandName);
   keyspace.put(operation.arguments[0], operation.arguments[1], std::nullopt);
@@ -716,6 +747,7 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   const std::optional<outbox::CommandBatch> outbox_batch =
       outbox::decode_command_batch(context.operation.arguments);
   if (!outbox_batch) return Error{"the commands of an outbox are damaged"};
+  context.keyspace.ignore_quotas();  // their SQL transactions have committed
   std::map<std::string, outbox::DeliveryProgress> progress_by_key;
   const auto load_delivery_progress = [&](const std::string& key) -> outbox::DeliveryProgress& {
     const auto [progress_entry, is_new] = progress_by_key.try_emplace(key);

@@ -22,6 +22,7 @@ class ClientStore;
 class ClusterMember;
 class DiskGuard;
 class Group;
+class LocalGroups;
 class NodeClock;
 class Storage;
 
@@ -32,6 +33,7 @@ struct NodeParts {
   Logger logger;
   Storage& storage;
   ClusterMember& local_member;
+  const LocalGroups& groups;
   ClientStore& client_store;
   const DiskGuard& disk_guard;
   // Any thread may call these three. `post` runs work on the event loop. With `run_or_post`, the

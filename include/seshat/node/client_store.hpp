@@ -305,7 +305,7 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     Shard& shard = environment_.groups[group];
     return {&environment_.storage.nonblocking_view(group),
             &environment_.storage.visibility_mutex(group), &shard.database_storage_numbers(),
-            &shard.key_access_times()};
+            &shard.key_access_times(), &shard.rules()};
   }
   [[nodiscard]] ShardView open_view(GroupId group, std::uint32_t database) override {
     return environment_.groups[group].open_view(database);

@@ -262,7 +262,8 @@ class NodeEventInbox final : public StoreEvents, public PeerEvents {
   }
   [[nodiscard]] static bool is_for_add_on(const EncodedMessage& message) {
     return message.kind == EncodedMessageKind::kSqlReport ||
-           message.kind == EncodedMessageKind::kSqlTunnel;
+           message.kind == EncodedMessageKind::kSqlTunnel ||
+           message.kind == EncodedMessageKind::kKeyAccesses;
   }
 
   const Environment environment_;

@@ -287,7 +287,8 @@ class MoveSender final : public MoveTask {
       propose_sequenced_step(
           move_.to, {.kind = Kind::kComplete,
                      .keys = move_.keys,
-                     .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms});
+                     .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms,
+                     .rules = codec::encode(store_.live_shard(move_.from).latest_rules())});
     } else if (backlog_chunk_count != 0 && ++catch_up_round_count_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
       start_next_action();
@@ -354,7 +355,7 @@ class MoveSender final : public MoveTask {
       return false;
     }
     if (outcome->kind != Outcome::Kind::kOk)
-      fail("a database was emptied, or its sender has restarted");
+      fail("a database was emptied, its sender has restarted, or database 0 has an event stream");
     // If this node is a follower of the source shard, catch up with the leader now instead of
     // waiting for the next heartbeat.
     if (shard == move_.from && store_.is_leader_of(shard) != true) host_.request_catch_up(shard);

@@ -53,6 +53,7 @@ class Shard final : public Group {
     std::function<void(GroupId, std::span<const KeyEvent>)> on_key_events;
     // Reports, at most once a minute, that the leader has sent an entry that is too old to apply.
     std::function<void(GroupId, Index)> on_too_old_entry;
+    std::shared_ptr<KeyAccessTimes> key_access_times;
   };
 
   Shard(GroupId id, Environment environment)
@@ -92,7 +93,6 @@ class Shard final : public Group {
 
   // ---- the event loop
   void tick() override {
-    state_machine_.key_access_times().set_current_time(environment_.clock.now_ms());
     apply_lag_tracker_.record_sample(environment_.clock.now_ms(), raft().leader() != NodeId{},
                                      known_commit_index(), raft().last_applied());
     if (is_caught_up()) client_caches_fresh_at_ms_ = environment_.clock.now_ms();
@@ -219,7 +219,7 @@ class Shard final : public Group {
   [[nodiscard]] const DatabaseStorageNumbers& database_storage_numbers() const {
     return state_machine_.database_storage_numbers();
   }
-  // Returns the last access times of keys, for OBJECT IDLETIME.
+  [[nodiscard]] const PublishedRules& rules() const { return state_machine_.rules(); }
   [[nodiscard]] KeyAccessTimes& key_access_times() { return state_machine_.key_access_times(); }
   // Pauses writes and returns true if the in-memory log is full. See try_end_write_pause().
   [[nodiscard]] bool pause_writes_if_log_full() {
@@ -331,7 +331,7 @@ class Shard final : public Group {
 
   const GroupId id_;
   Environment environment_;
-  KeyValueStateMachine state_machine_;
+  KeyValueStateMachine state_machine_{environment_.key_access_times};
   LockQueue lock_queue_{state_machine_.access_state(), environment_.clock,
                         std::bind_front(&Shard::stamp_and_propose, this)};
   mutable LeaderClock leader_clock_;

@@ -265,12 +265,13 @@ void describe(auto& field, Record& frame) {
   if constexpr (std::is_const_v<Record>) {
     for (const auto& [kind, bytes] : frame.encoded) field.encoded(to_uint64(kind), bytes);
   } else {
-    field.encoded(to_uint64(EncodedMessageKind::kFirst), to_uint64(EncodedMessageKind::kLast),
-                  [&](std::uint32_t field_number, std::string_view bytes) {
-                    frame.encoded.push_back(
-                        {static_cast<EncodedMessageKind>(field_number), std::string(bytes)});
-                    return frame.encoded.size() <= kMaxMessagesPerFrameField;
-                  });
+    using enum EncodedMessageKind;
+    const auto add_message = [&](std::uint32_t field_number, std::string_view bytes) {
+      frame.encoded.push_back({static_cast<EncodedMessageKind>(field_number), std::string(bytes)});
+      return frame.encoded.size() <= kMaxMessagesPerFrameField;
+    };
+    field.encoded(to_uint64(kFirst), to_uint64(kLast), add_message);
+    field.encoded(to_uint64(kKeyAccesses), to_uint64(kKeyAccesses), add_message);
   }
   field(18, frame.stream_token);
   field(19, frame.status_sequence_number);

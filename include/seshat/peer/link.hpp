@@ -167,11 +167,12 @@ struct PeerQueueLimits {
   std::size_t max_pubsub_messages = 65536;
   std::size_t max_pubsub_size_bytes = 32u << 20;
   // The size limit of the queue of each EncodedMessageKind, in the order of that enum.
-  std::array<std::size_t, 7> max_queue_bytes_by_kind = {
+  std::array<std::size_t, 8> max_queue_bytes_by_kind = {
       32u << 20,  128u << 20,  // remote reads, and their replies
       1u << 20,   32u << 20,   // requests for backups, and their replies
       16u << 20,  1u << 20,    // shard reports, and SQL status reports
       256u << 20,              // forwarded SQL sessions: enough for 1,000 full send windows
+      1u << 20,                // which keys were read
   };
 };
 
@@ -405,7 +406,7 @@ class PeerLink {
     std::size_t size_bytes = 0;
   };
   // The number of send queues for messages other than Raft's.
-  static constexpr std::size_t kNonRaftQueueCount = 9;
+  static constexpr std::size_t kNonRaftQueueCount = 10;
   // The queue index that stands for `entry_queue_`. Lower indexes refer to `non_raft_queues_`.
   static constexpr std::size_t kEntryQueueIndex = kNonRaftQueueCount;
   struct RepeatableHeartbeat {
@@ -436,6 +437,8 @@ class PeerLink {
   [[nodiscard]] bool needs_splitting(const QueuedAppend& queued) const;
   // Returns the index of the send queue for messages of this kind.
   [[nodiscard]] static std::size_t queue_index_of(EncodedMessageKind kind) {
+    if (kind == EncodedMessageKind::kKeyAccesses)
+      return queue_index_of(EncodedMessageKind::kLast) + 1;
     return 1 + static_cast<std::size_t>(kind) -
            static_cast<std::size_t>(EncodedMessageKind::kFirst);
   }

@@ -46,8 +46,6 @@ class ServerAddOn : public AddOnPart {
   [[nodiscard]] virtual Result<void> start() { return {}; }
   // The live settings or the credentials may have changed.
   virtual void on_settings_changed() {}
-  // The event loop has ended an iteration. This runs for nearly every request, so keep it short.
-  virtual void on_iteration_end() {}
   // Called on each tick after a request to stop. The node serves until all add-ons return true.
   [[nodiscard]] virtual bool poll_shutdown_preparation() { return true; }
 };

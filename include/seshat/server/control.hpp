@@ -187,6 +187,9 @@ class ServerControl {
     return default_instance<RoutingTable>();
   }
   [[nodiscard]] virtual ShardUsage shard_usage(GroupId /*shard*/) const { return {}; }
+  [[nodiscard]] virtual EvictionPolicy eviction_policy(std::uint32_t /*database*/) const {
+    return EvictionPolicy::kNoEviction;
+  }
   // Returns how many other voters are known to have every committed entry on disk, or nullopt if
   // this node does not lead the group.
   [[nodiscard]] virtual std::optional<std::size_t> caught_up_replica_count(GroupId group) const = 0;
@@ -230,6 +233,8 @@ class ServerControl {
   void record_if_limit_error(const Session& session, std::string_view command_name,
                              std::string_view error) {
     constexpr std::size_t kMaxSearchedErrorBytes = 256;
+    if (error.substr(0, kMaxSearchedErrorBytes).find(kQuotaError) != error.npos)
+      ++stats.quota_refusals_by_database[session.database];
     for (auto& [setting, refusal_count] : stats.refusal_counts_by_limit) {
       if (error.substr(0, kMaxSearchedErrorBytes).find(setting) == error.npos ||
           command_name == "config|set")

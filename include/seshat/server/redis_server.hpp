@@ -219,6 +219,9 @@ class RedisServer final : public Server, private EventLoop::Owner, private Serve
   }
   [[nodiscard]] std::optional<std::string> change_settings(
       std::span<const std::string_view> names_and_values) override;
+  [[nodiscard]] EvictionPolicy eviction_policy(std::uint32_t database) const override {
+    return node_->store().live_shard(kFirstDataGroup).latest_rules().policy_of(database);
+  }
   void when_key_event_setting_is_shared(const std::function<void(bool)>& done) override {
     key_event_setting_.when_in_effect(done);
   }

@@ -97,7 +97,6 @@ inline void append_memory_section(std::string& out, const MemoryUse& memory_use)
                           process_memory.anonymous_bytes - storage_memory_bytes);
   append_size("total_system_memory", usable_memory_bytes());
   append_size("maxmemory", memory_use.limit_bytes);
-  node_info::append_field(out, "maxmemory_policy", "noeviction");
   if (accounted_bytes == 0) return;
   node_info::append_field(
       out, "mem_fragmentation_ratio",
@@ -230,6 +229,7 @@ class ServerStats {
       {"limits.min_free_disk_mb", 0},
       {"maxmemory-clients", 0},
       {"client-output-buffer-limit", 0}};
+  std::map<std::uint32_t, std::uint64_t> quota_refusals_by_database;
 
   // Values that CONFIG RESETSTAT keeps.
   std::uint64_t requests_in_flight = 0;         // number of requests that await their reply

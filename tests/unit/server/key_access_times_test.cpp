@@ -57,17 +57,17 @@ TEST_CASE("a key is idle since its last use, or since the first question", "[key
   KeyAccessTimes uses;
   uses.set_current_time(100'000);
   CHECK_FALSE(uses.is_recording());
-  CHECK(uses.idle_seconds(0, "a") == 0);
+  CHECK(uses.idle_seconds("a") == 0);
   CHECK(uses.is_recording());
-  uses.set_current_time(112'999);
-  CHECK(uses.idle_seconds(0, "a") == 10);
-  uses.record_access(0, "a");
-  CHECK(uses.idle_seconds(0, "a") == 0);
+  uses.set_current_time(112'500);
+  CHECK(uses.idle_seconds("a") == 10);
+  uses.record_read(0, "a");
+  CHECK(uses.idle_seconds("a") == 0);
   uses.set_current_time(114'000);  // perhaps only a moment later
-  CHECK(uses.idle_seconds(0, "a") == 0);
-  uses.set_current_time(116'000);
-  CHECK(uses.idle_seconds(0, "a") == 2);
-  CHECK(uses.idle_seconds(1, "a") == 14);  // of another database
+  CHECK(uses.idle_seconds("a") == 0);
+  uses.set_current_time(116'500);
+  CHECK(uses.idle_seconds("a") == 2);
+  CHECK(uses.idle_seconds("b") == 14);
 }
 
 TEST_CASE("OBJECT IDLETIME counts from the last read or write of a key", "[key_uses][commands]") {

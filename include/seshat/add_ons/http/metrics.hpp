@@ -262,12 +262,23 @@ class MetricsPageWriter {
     write_proposal_metrics();
     write_storage_metrics();
     write_client_metrics();
-    for (const Metric& metric : metrics_.of_add_ons)
-      writer_.write_unlabeled_metric(metric.name, metric.type, metric.help, metric.value);
+    write_add_on_metrics();
     write_process_metrics();
   }
 
  private:
+  void write_add_on_metrics() {
+    std::string_view last_name;
+    for (const Metric& metric : metrics_.of_add_ons) {
+      if (std::exchange(last_name, metric.name) != metric.name)
+        writer_.begin_metric(metric.name, metric.type, metric.help);
+      if (metric.database) {
+        writer_.write_sample({{"db", std::to_string(*metric.database)}}, metric.value);
+      } else {
+        writer_.write_sample({}, metric.value);
+      }
+    }
+  }
   void write_raft_group_metrics() {
     write_metric_per_group("raft_term", "gauge", "The current term", &GroupMetrics::term);
     write_metric_per_group("raft_is_leader", "gauge", "1 if this node leads the group",

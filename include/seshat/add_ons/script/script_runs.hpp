@@ -349,7 +349,9 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
                                 invocation.budget->max_memory_bytes, invocation.max_memory_bytes),
                             invocation.budget->max_work_units},
         is_read_only_((script_flags & script::kNoWritesFlag) != 0),
-        may_use_disk_reserve_((script_flags & script::kAllowOomFlag) != 0) {}
+        may_use_disk_reserve_((script_flags & script::kAllowOomFlag) != 0) {
+    if (may_use_disk_reserve_) invocation.keyspace.allow_quota_reserve();
+  }
 
   // Executes one command. Returns false if the log entry can't be applied now or has exceeded a
   // limit.
@@ -552,7 +554,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
       if (lookup != Lookup::kFound && lookup != Lookup::kAbsent) return stop_script(lookup);
       storage_number = state.databases.storage_number(selected_database_);
     }
-    record_key_accesses(read_call_.key_access_times, *command, args, storage_number);
+    record_key_accesses(read_call_.key_access_times, *command, args, selected_database_);
     ReadScratch scratch;
     ReadCall command_read_call{budgeted_map_, args, 0, scratch, expiry_check_times_};
     command_read_call.first_key_position = kNoKeyPosition;

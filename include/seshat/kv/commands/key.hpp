@@ -169,6 +169,26 @@ inline bool database_exists(const WriteCall& call, std::int64_t database) {
   return database >= 0 && database < std::int64_t{call.database_count};
 }
 
+// Replies with an error and returns true if the selected database has reached its quota. The
+// client's own database is then selected again.
+inline bool refuse_if_target_is_full(WriteCall& call) {
+  if (!call.keyspace->is_quota_reached()) return false;
+  call.keyspace->select(call.database);
+  call.reply.error(kQuotaError);
+  return true;
+}
+
+// Returns why two databases must keep their keys, or "".
+inline std::string_view find_swap_refusal(const DatabaseRules& rules, std::uint32_t first,
+                                          std::uint32_t second) {
+  if (rules.policy_of(first) != rules.policy_of(second))
+    return "ERR these databases have different eviction policies; see SESHAT.BUDGET LIST";
+  if (first != second && (find_by_database(rules.event_streams, first) != nullptr ||
+                          find_by_database(rules.event_streams, second) != nullptr))
+    return "ERR a database with an event stream can't be swapped; see SESHAT.EVENTS LIST";
+  return {};
+}
+
 // ---- Reading ------------------------------------------------------------------------------------
 
 inline Lookup exists(const ReadCall& call, resp::Writer& reply) {
@@ -243,8 +263,7 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   return answer_if_key_exists(call, reply, [&] {
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
-        "such policy, because it never evicts keys. MONITOR shows which keys are used, and `seshat "
-        "top` the busiest commands.");
+        "such policy. MONITOR shows which keys are used, and `seshat top` the busiest commands.");
   });
 }
 
@@ -253,8 +272,7 @@ inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
 inline Lookup object_idletime(const ReadCall& call, resp::Writer& reply) {
   return answer_if_key_exists(call, reply, [&] {
     if (call.key_access_times != nullptr)
-      return reply.integer(
-          call.key_access_times->idle_seconds(call.database_storage_number, call.args[2]));
+      return reply.integer(call.key_access_times->idle_seconds(call.args[2]));
     reply.error(
         "ERR every node has its own idle times: use OBJECT IDLETIME outside of transactions and "
         "scripts");
@@ -418,6 +436,7 @@ inline void copy(WriteCall& call) {
   Keyspace& keyspace = *call.keyspace;
   if (keyspace.get(call.args[1]) == nullptr) return call.reply.integer(0);
   keyspace.select(target_database);
+  if (refuse_if_target_is_full(call)) return;
   const bool can_write_target = options.allows_replace || keyspace.get(call.args[2]) == nullptr;
   keyspace.select(call.database);
   const bool was_copied =
@@ -441,6 +460,7 @@ inline void move(WriteCall& call) {
   if (call.is_validation_only()) return;
   Keyspace& keyspace = *call.keyspace;
   keyspace.select(target_database);
+  if (refuse_if_target_is_full(call)) return;
   const bool can_write_target = keyspace.get(call.args[1]) == nullptr;
   keyspace.select(call.database);
   const bool was_moved =
@@ -459,8 +479,12 @@ inline void swapdb(WriteCall& call) {
     return call.reply.error("ERR DB index is out of range");
   }
   if (call.is_validation_only()) return;
-  call.keyspace->swap_databases(static_cast<std::uint32_t>(*first_database),
-                                static_cast<std::uint32_t>(*second_database));
+  const auto first = static_cast<std::uint32_t>(*first_database);
+  const auto second = static_cast<std::uint32_t>(*second_database);
+  if (const auto refusal = find_swap_refusal(call.keyspace->rules(), first, second);
+      !refusal.empty())
+    return call.reply.error(refusal);
+  call.keyspace->swap_databases(first, second);
   call.reply.simple_string("OK");
 }
 
@@ -506,7 +530,7 @@ inline constexpr auto kObjectSubcommands = with_default_docs_group("generic", st
      .complexity = "O(1)", .summary = "Returns how Redis would store a value", .syntax = "key"},
     {.name = "object|freq", .read = &object_freq, .arity = 3, .flags = kReadOnly | kNoTouch,
      .keys = {2, 2, 1, "RO"}, .since = "4.0.0", .complexity = "O(1)",
-     .summary = "Always an error: uses are not counted, because nothing is evicted",
+     .summary = "Always an error: there is no LFU policy, so uses are not counted",
      .syntax = "key"},
     {.name = "object|idletime", .read = &object_idletime, .arity = 3,
      .flags = kReadOnly | kNoTouch, .keys = {2, 2, 1, "RO"}, .since = "2.2.3",

@@ -267,6 +267,7 @@ struct CommitStepApplier {
                                   budget.changed_row_overhead_bytes});
     operation.max_transaction_size_bytes *= kBudgetHeadroomFactor;
     keyspace.seed_random_from(row.index);
+    keyspace.ignore_quotas();
     const std::uint64_t saved_time_ms = std::exchange(state.time_ms, row.time_ms);
     const ClusterVersion saved_cluster_version =
         std::exchange(state.cluster_version, operation.cluster_version);

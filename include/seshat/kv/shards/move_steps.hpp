@@ -71,6 +71,10 @@ class MoveStepApplier {
 
   [[nodiscard]] Outcome::Kind apply_non_finish_step(const MoveStep& step) {
     const bool is_first_step = step.kind == Kind::kSend || step.kind == Kind::kReceive;
+    // Each entry must be able to append its events, so a database with a stream can't be split.
+    if ((step.kind == Kind::kSend || step.kind == Kind::kClose) && !step.keys.slots.empty() &&
+        find_by_database(applied_state_.rules.event_streams, 0) != nullptr)
+      return kStepRefused;
     if (is_first_step && step.move_number > ownership_.move_number) return begin_move(step);
     if (step.move_number != ownership_.move_number) return kStepRefused;
     if (step.kind == Kind::kPurge || step.kind == Kind::kPurged) return purge_listed_rows(step);
@@ -96,6 +100,7 @@ class MoveStepApplier {
     // Advance to the source shard's time. Otherwise keys that have expired in the source would
     // reappear.
     applied_state_.time_ms = std::max(applied_state_.time_ms, step.time_ms);
+    if (step.kind == Kind::kComplete) adopt_rules_of_source(step.rules);
     for_each_row_in_step(step, [this](MovedRow& row) { apply_received_row(row); });
     return kStepDone;
   }
@@ -126,6 +131,17 @@ class MoveStepApplier {
          databases_containing(ownership_.keys, applied_state_))
       hash = hash * kSplitmix64Step + storage_number;
     return hash;
+  }
+  // A new shard does not know the budgets yet. They can't change while the keys are closed.
+  void adopt_rules_of_source(std::string_view encoded_rules) {
+    const std::optional<DatabaseRules> rules = codec::decode_database_rules(encoded_rules);
+    if (!rules) return keyspace_.mark_read_failed();
+    adopt_rules(applied_state_, *rules);
+    for (KeyCount& moved_count : ownership_.moved_key_counts) {
+      // If the source has not counted all keys, some collections have arrived without their size.
+      const DatabaseBudget* budget = find_by_database(rules->budgets, moved_count.database);
+      if (budget != nullptr && !budget->is_counted()) moved_count.size = {};
+    }
   }
   // Deletes all scripts and functions. A shard that is being reused may still hold outdated ones.
   void erase_scripts_and_functions() {
@@ -199,6 +215,17 @@ class MoveStepApplier {
   void update_counts_and_expiry_index(std::string_view value_row_key, const StoredValue& value,
                                       std::int64_t count_delta, KeyCount& moved_count) {
     moved_count.key_count += static_cast<std::uint64_t>(count_delta);
+    // A size that misses some keys stays 0.
+    const bool has_size =
+        moved_count.size.bytes != 0 || (count_delta > 0 && moved_count.key_count == 1);
+    if (has_size && applied_state_.cluster_version >= ClusterVersion::k2_0) {
+      const DataSize size = size_of_key(parse_value_row_key(value_row_key)->key, value);
+      if (count_delta > 0) {
+        moved_count.size.add(size);
+      } else {
+        moved_count.size.subtract(size);
+      }
+    }
     if (value.expires_at_ms)
       moved_count.expiring_key_count += static_cast<std::uint64_t>(count_delta);
     if (expiry_index_time_ms(value) == 0) return;
@@ -277,6 +304,12 @@ class MoveStepApplier {
           is_source ? -static_cast<std::int64_t>(std::min(moved_count.expiring_key_count,
                                                           database_state_before.expiring_key_count))
                     : static_cast<std::int64_t>(moved_count.expiring_key_count));
+      transfer_size(moved_count, is_source);
+    }
+    if (DatabaseBudget* budget = find_by_database(applied_state_.rules.budgets, 0)) {
+      const std::uint32_t moved_slot_count = ownership_.keys.slot_count();
+      if (is_source) budget->slot_count -= std::min(budget->slot_count, moved_slot_count);
+      if (!is_source && budget->slot_count != 0) budget->slot_count += moved_slot_count;
     }
     keyspace_.report_all_keys_changed();
     if (is_source) return;
@@ -285,6 +318,18 @@ class MoveStepApplier {
     // the source shard, and EXEC could not detect that here.
     if (applied_state_.removal_tracking_start_index != Index{})
       applied_state_.removal_tracking_start_index = keyspace_.entry_index();
+  }
+  // Adds moved keys to the size of the selected database, or subtracts them.
+  void transfer_size(const KeyCount& moved_count, bool is_source) {
+    DatabaseBudget* budget = keyspace_.database_budget();
+    if (budget == nullptr || moved_count.key_count == 0) return;
+    if (moved_count.size.bytes == 0 || !budget->is_counted() || keyspace_.key_count() == 0) {
+      budget->restart_count(keyspace_.key_count() == 0);
+    } else if (is_source) {
+      budget->size.subtract(moved_count.size);
+    } else {
+      budget->size.add(moved_count.size);
+    }
   }
   // Starts deleting the rows that this shard has kept after their keys moved to another shard.
   [[nodiscard]] Outcome::Kind start_deleting_kept_rows() {

@@ -66,6 +66,8 @@ inline void append_section(const LocalCall& call, std::string_view section, std:
                      ",bind=" + local.host + ",port=" + std::to_string(local.port));
   }
   call.server.append_info(section, out);
+  if (section == "memory")
+    append_field(out, "maxmemory_policy", name_of(call.server.eviction_policy(session.database)));
   for (const AddOnPart* part : call.server.add_on_parts) part->append_info(section, out);
   append_constant_fields(section, out);
 }
@@ -123,7 +125,6 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t expi
   append_field(out, "tracking_total_items", server.tracked_keys.key_client_pair_count());
   append_field(out, "tracking_total_prefixes", server.tracked_keys.prefix_count());
   append_field(out, "expired_keys", expired_key_count);
-  append_field(out, "evicted_keys", std::uint64_t{0});
   append_field(out, "evicted_clients", stats.clients_evicted);
   append_field(out, "client_output_buffer_limit_disconnections", stats.clients_over_output_limit);
   append_field(out, "instantaneous_ops_per_sec",

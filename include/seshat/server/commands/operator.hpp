@@ -33,6 +33,8 @@ inline void config_get(const LocalCall& call) {
   GlobMatcher glob_matcher(GlobMatcher::kMaxStepsOnEventLoop);
   for (auto& setting : call.server.settings()) {
     if (call.session.is_standalone() && setting.first == "cluster-enabled") setting.second = "no";
+    if (setting.first == "maxmemory-policy")
+      setting.second = name_of(call.server.eviction_policy(call.session.database));
     for (const std::string_view pattern : call.args.subspan(2)) {
       if (!glob_matcher.matches(pattern, setting.first, CaseSensitivity::kInsensitive)) continue;
       matching_settings.push_back(std::move(setting));
@@ -50,7 +52,18 @@ inline void config_get(const LocalCall& call) {
 inline void config_set(const LocalCall& call) {
   const Args name_value_pairs = call.args.subspan(2);
   if (name_value_pairs.size() % 2 != 0) return call.reply().error("ERR syntax error");
-  const std::optional<std::string> problem = call.server.change_settings(name_value_pairs);
+  // The policy belongs to the database, so this command can only confirm it.
+  const std::string_view policy = name_of(call.server.eviction_policy(call.session.database));
+  std::vector<std::string_view> changes(name_value_pairs.begin(), name_value_pairs.end());
+  for (std::size_t i = 0; i < changes.size(); i += 2) {
+    if (!equals_ignoring_case(changes[i], "maxmemory-policy")) continue;
+    if (!equals_ignoring_case(changes[i + 1], policy))
+      return call.reply().error(
+          "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - each database "
+          "has its own policy: use SESHAT.BUDGET SET");
+    changes[i + 1] = name_of(EvictionPolicy::kNoEviction);  // see config/ignored_settings.hpp
+  }
+  const std::optional<std::string> problem = call.server.change_settings(changes);
   if (problem) return call.reply().error(*problem);
   call.reply().simple_string("OK");
 }

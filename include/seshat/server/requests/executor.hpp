@@ -343,12 +343,24 @@ class RequestExecutor {
     if (admin_request.keys && !admin_request.keys->databases.empty() &&
         admin_request.keys->databases[0] >= requests_.session.database_count)
       return requests_.reply_error("ERR there is no such database; see client.databases");
+    if (would_split_event_stream(admin_request))
+      return requests_.reply_error(
+          "ERR database 0 has an event stream, so its slots can't move; see SESHAT.EVENTS DEL");
     Request& request = requests_.add(&command, TransactionQueue::command_size_bytes(args));
     requests_.host.store().send_admin_request(admin_request, [&request](const CallReply& reply) {
       resp::Writer writer = request.writer();
       admin_commands::write_admin_reply(reply, writer);
       request.requests.finish(request);
     });
+  }
+  [[nodiscard]] bool would_split_event_stream(const AdminRequest& request) const {
+    const bool moves_slots =
+        request.action == AdminAction::kReshard
+            ? request.shard_count > 1 && !request.keeps_database_0_unsharded
+            : request.action == AdminAction::kMove && request.keys && !request.keys->slots.empty();
+    if (!moves_slots) return false;
+    const DatabaseRules rules = requests_.host.store().live_shard(kFirstDataGroup).latest_rules();
+    return find_by_database(rules.event_streams, 0) != nullptr;
   }
   void run_acl_change(const Command& command, Args args) {
     const Users& users = requests_.host.control().access.users;

@@ -455,7 +455,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
   // Update the access times of the keys. Skip scripts, because each command in a script does this
   // itself.
   if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    record_key_accesses(shard_.key_access_times, command, args, storage_number);
+    record_key_accesses(shard_.key_access_times, command, args, route.database);
   const std::size_t reply_size_before_command = reply.size();
   constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
   const BudgetedMap budgeted_rows(*shard_.rows, kMaxReadBytes);

@@ -85,7 +85,7 @@ class RouteBuilder {
   [[nodiscard]] static std::optional<Route> atomic_broadcast_route(const ReplicatedStore& store,
                                                                    const Command& command) {
     if (!command.is_write() || command.access_scope == AccessScope::kStoredScripts ||
-        command.has_flag(kAdmin))
+        (command.has_flag(kAdmin) && !command.has_flag(kWrite)))
       return std::nullopt;
     Route broadcast_route{kFirstDataGroup,         0,    0,
                           {KeyScope::Kind::kNone}, true, store.routing_table().routing_epoch()};

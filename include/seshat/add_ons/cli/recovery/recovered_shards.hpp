@@ -392,6 +392,7 @@ inline Result<void> ShardReconciler::rewrite_ownership(
           .any()) {
     if (Result<void> counted = recount_keys(shard); !counted) return counted;
   }
+  for (DatabaseBudget& budget : state.rules.budgets) budget.restart_count(false);
   Ownership ownership;
   ownership.unowned_keys = KeySet::from_bitset(
       (shard.ownership.unowned_keys.to_bitset() | shard.served_slots_and_databases) &

@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/kv/budgets/quota.hpp - which writes a full database still accepts.
+//
+// Workers must be able to empty a full queue. For that, they move jobs between lists, renew their
+// locks and raise counters. Redis counts these commands as adding data (kDenyOom).
+//
+// Threads: the thread that applies entries.
+#ifndef SESHAT_KV_BUDGETS_QUOTA_HPP
+#define SESHAT_KV_BUDGETS_QUOTA_HPP
+
+#include <algorithm>
+#include <initializer_list>
+#include <span>
+#include <string_view>
+
+#include "seshat/kv/keyspace.hpp"
+
+namespace seshat {
+
+// Returns whether a command with the flag kDenyOom must fail, after Keyspace::is_quota_reached().
+[[nodiscard]] inline bool is_refused_by_quota(Keyspace& keyspace, std::string_view name,
+                                              std::span<const std::string_view> args) {
+  const auto is_one_of = [&](std::initializer_list<std::string_view> names) {
+    return std::ranges::find(names, name) != names.end();
+  };
+  if (is_one_of({"blmove", "brpoplpush", "lmove", "rpoplpush"})) return false;
+  const bool is_counter = is_one_of({"decr", "decrby", "incr", "incrby"});
+  if (!is_counter && !is_one_of({"psetex", "set", "setex"})) return true;
+  const StoredValue* old_value = keyspace.get(args[1]);
+  if (old_value == nullptr || old_value->type != ValueType::kString) return true;
+  if (is_counter) return false;
+  return args[name == "set" ? 2 : 3].size() > old_value->data.size();
+}
+
+}  // namespace seshat
+
+#endif  // SESHAT_KV_BUDGETS_QUOTA_HPP
