@@ -615,6 +615,8 @@ inline void restore_value(WriteCall& call, std::string_view rdb_value,
     case backup::RecordType::kString:
     case backup::RecordType::kLibrary:
     case backup::RecordType::kUser:
+    case backup::RecordType::kBudget:
+    case backup::RecordType::kEventStream:
     case backup::RecordType::kSparseString:
       return;
   }

@@ -349,7 +349,7 @@ class RdbWriter final : public RecordSink {
   }
 
   [[nodiscard]] Result<void> add(const Record& record) override {
-    if (record.type == RecordType::kUser) return {};
+    if (record.type == RecordType::kUser || is_database_rule(record.type)) return {};
     if (record.type == RecordType::kSparseString)
       return add({record.database, RecordType::kString, record.key,
                   SparseString::of(record).all_bytes(), record.expires_at_ms});

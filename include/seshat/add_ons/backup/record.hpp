@@ -20,7 +20,9 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -43,16 +45,23 @@ enum class RecordType : std::uint8_t {
   kExpiringHash = 8,   // a hash in which some fields expire
   kUser = 9,           // an ACL user: the key is the name, and the value has one rule per line
   kSparseString = 10,  // since 1.2: a string that is mostly zeros; see SparseString
+  // Since 2.0. The key of a budget is its policy, and the value its size in decimal.
+  kBudget = 11,
+  kEventStream = 12,  // the key is the stream's; the value is "classes max-length"
 };
 
 [[nodiscard]] constexpr bool is_hash(RecordType type) {
   return type == RecordType::kHash || type == RecordType::kExpiringHash;
 }
 
-// Returns whether records of this type hold a Redis key, rather than a function library or an ACL
-// user.
+[[nodiscard]] constexpr bool is_database_rule(RecordType type) {
+  return type == RecordType::kBudget || type == RecordType::kEventStream;
+}
+
+// Returns whether records of this type hold a Redis key, rather than a function library, an ACL user
+// or a rule of a database.
 [[nodiscard]] constexpr bool holds_redis_key(RecordType type) {
-  return type != RecordType::kLibrary && type != RecordType::kUser;
+  return type != RecordType::kLibrary && type != RecordType::kUser && !is_database_rule(type);
 }
 // Returns whether values of `type` consist of elements. Streams count as collections.
 [[nodiscard]] constexpr bool is_collection(RecordType type) {
@@ -225,7 +234,7 @@ namespace detail {
 // Parses the bytes of a record that follow its size prefix. `body` must not be empty.
 inline ParseStatus parse_record(std::string_view body, Record& record) {
   record.type = static_cast<RecordType>(body.front());
-  if (record.type < RecordType::kString || record.type > RecordType::kSparseString)
+  if (record.type < RecordType::kString || record.type > RecordType::kEventStream)
     return ParseStatus::kUnknownType;
   body.remove_prefix(1);
   const auto database = take_varint(body);
@@ -518,11 +527,19 @@ struct RecordStats {
   // Size of the largest record of a stream. A stream entry can contain many values, so
   // `longest_value_bytes` does not limit the size of the request that restores it.
   std::size_t longest_stream_record_bytes = 0;
+  std::set<std::uint32_t> databases_with_keys = {};
+  std::map<std::uint32_t, std::string> policy_by_database = {};  // of those with a budget
+  bool has_database_rules = false;
 };
 
 inline void add_to_record_stats(const Record& record, RecordStats& stats) {
   if (record.type == RecordType::kUser) {
     ++stats.user_count;
+    return;
+  }
+  if (record.type == RecordType::kBudget) stats.policy_by_database[record.database] = record.key;
+  if (is_database_rule(record.type)) {
+    stats.has_database_rules = true;
     return;
   }
   if (record.type == RecordType::kStream)
@@ -534,6 +551,7 @@ inline void add_to_record_stats(const Record& record, RecordStats& stats) {
   }
   stats.longest_key_bytes = std::max(stats.longest_key_bytes, record.key.size());
   stats.highest_database = std::max(stats.highest_database, record.database);
+  stats.databases_with_keys.insert(record.database);
   std::size_t longest_bytes = record.value.size();
   if (record.type == RecordType::kSparseString) longest_bytes = SparseString::of(record).size_bytes;
   if (is_collection(record.type)) {

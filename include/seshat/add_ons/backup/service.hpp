@@ -113,6 +113,7 @@ class BackupRecordReader {
   [[nodiscard]] Result<std::string> read_next_chunk(std::size_t target_bytes) {
     std::string records;
     bool is_damaged =
+        (std::exchange(must_send_rules_, false) && !append_database_rules(records)) ||
         !append_user_records(target_bytes, records) ||
         (includes_functions_ && !append_function_library_records(target_bytes, records));
     bool has_more_rows = false;
@@ -170,6 +171,22 @@ class BackupRecordReader {
   }
 
  private:
+  // Appends a record for each budget and event stream. Returns false on a read error.
+  [[nodiscard]] bool append_database_rules(std::string& records) const {
+    std::string row;
+    AppliedState state;
+    const Lookup lookup = read_applied_state(*snapshot_, row, state);
+    for (const DatabaseBudget& budget : state.rules.budgets)
+      backup::append_record({budget.database, backup::RecordType::kBudget, name_of(budget.policy),
+                             std::to_string(budget.max_bytes)},
+                            records);
+    for (const EventStream& stream : state.rules.event_streams)
+      backup::append_record({stream.database, backup::RecordType::kEventStream, stream.key,
+                             format_each_key_event_class(stream.event_classes) + " " +
+                                 std::to_string(stream.max_length)},
+                            records);
+    return lookup == Lookup::kFound || lookup == Lookup::kAbsent;
+  }
   // Appends a record per remaining ACL user, up to `target_bytes`. Returns false on a read error.
   [[nodiscard]] bool append_user_records(std::size_t target_bytes, std::string& records) {
     if (std::exchange(must_load_acl_users_, false)) {
@@ -285,6 +302,7 @@ class BackupRecordReader {
 
   std::shared_ptr<const OrderedMap> snapshot_;
   const bool includes_functions_;
+  bool must_send_rules_ = includes_functions_;  // every shard has them, too
   bool must_load_acl_users_ = false;
   ChangedUsers unsent_acl_users_;  // users that read_next_chunk() has not returned yet
   std::uint64_t last_write_time_ms_ = 0;

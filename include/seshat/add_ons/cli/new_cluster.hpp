@@ -213,6 +213,7 @@ class NewClusterWriter final : public backup::RecordSink {
   std::unique_ptr<Server> server_;
   std::thread node_thread_;
   RestoreBatch pending_batch_;
+  RestoreBatch rules_batch_;  // runs last, so that no quota or eviction affects the restore
 
   std::mutex mutex_;  // guards the members below
   std::condition_variable state_changed_condition_;
@@ -316,6 +317,10 @@ inline Result<void> NewClusterWriter::add(const backup::Record& record) {
                  std::to_string(database_count) + ", from 0 on" +
                  (shard_count > 1 ? "" : ". Give it more with --shards")};
   }
+  if (is_database_rule(record.type)) {
+    rules_batch_.add(record);
+    return {};
+  }
   if (record.is_continuation() && pending_batch_.request_count() == 0) {
     if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;
   }
@@ -329,6 +334,11 @@ inline Result<void> NewClusterWriter::add(const backup::Record& record) {
 
 inline Result<void> NewClusterWriter::finish() {
   if (pending_batch_.request_count() != 0) send_batch(pending_batch_.take_encoded_requests());
+  if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;
+  // INIT keeps the setting cluster.budgets from giving the restored keys another policy.
+  std::string requests;
+  resp::append_command(requests, {"SESHAT.BUDGET", "INIT", ""});
+  send_batch(requests + rules_batch_.take_encoded_requests());
   if (Result<void> written = wait_for_in_flight_batches(0); !written) return written;
   stop_node();
   if (Result<void> stopped = wait_for_in_flight_batches(0); !stopped) return stopped;

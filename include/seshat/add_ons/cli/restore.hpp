@@ -87,10 +87,10 @@ inline Result<backup::RecordStats> validate_backup_file(const Options& options,
   ProgressLine progress(err);
   Result<backup::RecordStats> record_stats =
       backup::collect_record_stats(**source, make_progress_callback(file, progress));
-  if (record_stats &&
-      (has_sql || (*source)->info().has_separate_sql_file || record_stats->user_count != 0))
-    err << "seshat: --into restores only the keys and functions; users and the SQL database need "
-           "--data-dir DIR\n";
+  if (record_stats && (has_sql || (*source)->info().has_separate_sql_file ||
+                       record_stats->user_count != 0 || record_stats->has_database_rules))
+    err << "seshat: --into restores only the keys and functions; users, budgets, event streams and "
+           "the SQL database need --data-dir DIR\n";
   if (Result<void> rewind_result = file.rewind(); !rewind_result) return rewind_result.error();
   return record_stats;
 }

@@ -117,6 +117,15 @@ inline void emit_record_commands(const backup::Record& record,
     words.insert(words.begin(), {"ACL", "SETUSER", record.key, "reset"});
     return emit_command(words);
   }
+  if (record.type == backup::RecordType::kBudget)
+    return emit_command(
+        {"SESHAT.BUDGET", "SET", std::to_string(record.database), record.value, record.key});
+  if (record.type == backup::RecordType::kEventStream) {
+    const std::string database = std::to_string(record.database);
+    Words words = split(record.value, " ");
+    words.insert(words.begin(), {"SESHAT.EVENTS", "SET", database, record.key});
+    return emit_command(words);
+  }
   if (record.type == backup::RecordType::kLibrary)
     return emit_command({"FUNCTION", "LOAD", "REPLACE", record.value});
   const std::string expiry_ms_text = std::to_string(
@@ -242,12 +251,20 @@ class RunningClusterWriter final : public backup::RecordSink {
       for (const auto& [setting, needed_bytes] : required_limits) {
         if (outcome.exit_code == kDone) outcome = check_size_limit_at_least(setting, needed_bytes);
       }
+      for (const std::uint32_t database : record_stats.databases_with_keys) {
+        const auto policy = record_stats.policy_by_database.find(database);
+        if (outcome.exit_code == kDone)
+          outcome = check_keeps_keys(
+              options_.target_database.value_or(database),
+              policy != record_stats.policy_by_database.end() ? policy->second : "");
+      }
       return outcome;
     });
   }
 
   [[nodiscard]] Result<void> add(const backup::Record& record) override {
-    if (record.type == backup::RecordType::kUser) return {};  // ACL users are not restored here
+    // A running cluster keeps its own users and rules.
+    if (record.type == backup::RecordType::kUser || is_database_rule(record.type)) return {};
     backup::Record target_record = record;
     if (options_.target_database) target_record.database = *options_.target_database;
     batch_.add(target_record);
@@ -454,6 +471,23 @@ class RunningClusterWriter final : public backup::RecordSink {
     return {kRefused, "the data needs " + std::string(setting) + " = " +
                           std::to_string(needed_bytes) + " or more, but the cluster has " +
                           limit_text + ": change it on every node"};
+  }
+
+  // Checks that `database` evicts no keys, unless they come from one with the same policy.
+  [[nodiscard]] detail::CommandOutcome check_keeps_keys(std::uint32_t database,
+                                                        std::string_view source_policy) {
+    const std::string number = std::to_string(database);
+    detail::CommandOutcome outcome = call_without_retry({"SELECT", number});
+    if (outcome.exit_code != kDone) return outcome;
+    outcome = call_without_retry({"CONFIG", "GET", "maxmemory-policy"});
+    if (outcome.exit_code == kNotReachable) return outcome;
+    const std::string policy = detail::field_as_text(outcome.reply, "maxmemory-policy");
+    if (policy.empty() || policy == "noeviction" || policy == source_policy)
+      return call_without_retry({"SELECT", "0"});
+    return {kRefused,
+            "database " + number + " has the policy " + policy +
+                ", so it could evict these keys. If they are a cache, run `SESHAT.BUDGET DEL " +
+                number + "`, repeat this command, and set the budget again"};
   }
 
   // ---- Writing

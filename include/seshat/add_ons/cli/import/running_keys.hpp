@@ -72,8 +72,10 @@ class ServerKeyScanner final : public backup::RecordSource {
       const Result<bool> has_page = read_scan_page();
       if (!has_page) return has_page.error();
       if (!*has_page) break;
-      if (!unfetched_keys_.empty())
+      if (!unfetched_keys_.empty()) {
         record_stats.highest_database = std::max(record_stats.highest_database, current_database());
+        record_stats.databases_with_keys.insert(current_database());
+      }
       std::erase_if(unfetched_keys_, [&](const ScannedKey& key) {
         if (key.is_collection) return false;
         record_stats.longest_key_bytes = std::max(record_stats.longest_key_bytes, key.name.size());

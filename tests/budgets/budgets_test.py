@@ -1,0 +1,88 @@
+"""Budgets, quotas and event streams in real clusters (docs/budgets.md)."""
+
+import subprocess
+import urllib.request
+
+from backups import done, refused, seshat
+from nodes import HOST, Node, await_writer
+from waiting import eventually
+
+from .conftest import Database
+
+MB = 1 << 20
+
+
+def test_a_cache_keeps_what_a_follower_reads_and_no_other_database_loses_a_key(start_cluster):
+    cluster = start_cluster(3, "--cluster.budgets=1=1mb:allkeys-lru")
+    leader = cluster.leader()
+    follower = next(node for node in cluster.running() if node is not leader)
+    cache, reader, queue = cluster.database(1, leader), cluster.database(1, follower), cluster.database(2, follower)
+    assert eventually(lambda: reader("CONFIG", "GET", "maxmemory-policy") == ["maxmemory-policy", "allkeys-lru"])
+    assert [each.info("memory")["maxmemory_policy"] for each in (reader, queue)] == ["allkeys-lru", "noeviction"]
+    queue.fill("job", 2000)
+    cache.fill("hot", 10)
+    hot = [f"hot{i}" for i in range(10)]
+    cache.fill("old", 800)
+    idle = cluster.database(3, leader)
+    idle("SET", "clock", 1, "PX", 1500)  # the reads below must be later than the writes by the resolution of shared reads
+    assert eventually(lambda: reader("MGET", *hot) and not idle("EXISTS", "clock"))
+
+    cache.fill("new", 600)
+    assert eventually(lambda: cache.used() <= MB)
+    assert cache("EXISTS", *hot) == 10 and cache.used() > 0.9 * MB and queue("DBSIZE") == 2000
+    evicted = 1410 - cache("DBSIZE")
+    assert cache.info("stats")["evicted_keys"] == str(evicted)
+    with urllib.request.urlopen(f"http://{HOST}:{leader.http_port}/metrics") as page:
+        assert f'seshat_evicted_keys_total{{db="1"}} {evicted}\n' in page.read().decode()
+
+
+def test_a_budget_counts_old_keys_and_follows_them_through_moves(start_cluster):
+    cluster = start_cluster(1)
+    node = cluster.nodes[1]
+    databases = [cluster.database(0), cluster.database(1)]
+    for database in databases:
+        database.fill("k", 3000, 100)
+        database("RPUSH", "list", *["e" * 1000] * 500)
+        database("SESHAT.BUDGET", "SET", database.number, "2mb", "noeviction")
+    size = sum(40 + len(f"k{i}") + 100 for i in range(3000)) + 40 + 4 + 500 * 1002
+    assert eventually(lambda: [each.used() for each in databases] == [size, size])
+
+    done(node.seshat("reshard", 3, "--force"))
+    assert [each.used() for each in databases] == [size, size]
+    for database in databases:
+        database("SESHAT.BUDGET", "SET", database.number, "2mb", "allkeys-lru")
+        database.fill("more", 5000)
+        assert eventually(lambda: database.used() <= 2 * MB) and database.used() > 1.4 * MB
+        database("FLUSHDB")
+        assert database.used() == 0
+    assert "split over shards" in databases[0].error_of("SESHAT.EVENTS", "SET", 0, "events", "x", 100)
+
+
+def test_a_backup_keeps_the_rules_and_no_restore_turns_a_queue_into_a_cache(start_cluster, folder, cleanup):
+    cluster = start_cluster(1)
+    queue = cluster.database(2)
+    queue.fill("job", 100)
+    queue("SESHAT.BUDGET", "SET", 2, "16kb", "noeviction")
+    queue("SESHAT.EVENTS", "SET", 2, "events", "xg", 1000)
+    assert eventually(lambda: queue.used() > 100_000)
+    assert queue.error_of("LPUSH", "jobs", "one more").startswith("OOM ")
+    assert queue.info("memory")["budget_db2"].endswith("refusals=1")
+    done(cluster.nodes[1].seshat("backup", folder / "backup"))
+
+    done(seshat("restore", folder / "backup", "--data-dir", folder / "node-1"))
+    node = cleanup.enter_context(Node(1, folder, "--cluster.budgets=2=16kb:allkeys-lru,3=1mb:allkeys-lru"))
+    restored = Database(await_writer([node]), 2)
+    assert eventually(lambda: "ignores cluster.budgets" in node.log.read_text())
+    assert restored("SESHAT.BUDGET", "LIST") == [[2, 16384, "noeviction"]] and restored("DBSIZE") == 100
+    assert restored("SESHAT.EVENTS", "LIST") == [[2, "events", "gx", 1000]]
+
+    restored("FLUSHDB")
+    restored("SESHAT.BUDGET", "SET", 2, "16kb", "allkeys-lru")
+    assert "could evict these keys" in refused(seshat("restore", folder / "backup", "--into", f"{HOST}:{node.port}"))
+    assert restored("DBSIZE") == 0
+
+
+def test_a_wrong_budget_in_the_settings_is_explained(folder):
+    node = Node(1, folder, "--cluster.budgets=1=2:allkeys-lru")
+    result = subprocess.run(node.command, capture_output=True, text=True, check=False, timeout=30)
+    assert result.returncode != 0 and "cluster.budgets" in result.stderr and "write it as 500mb or 2gb" in result.stderr
