@@ -36,8 +36,8 @@ void check_requests(const acl::User& user, const std::vector<UserRequest>& reque
   for (const UserRequest& request : requests) {
     const Command* command = resolve_subcommand(find_command(kv::commands(), request[0]), request);
     if (command == nullptr || !has_valid_arity(*command, request.size())) continue;
-    const AclCheckResult verdict = own.check(*command, request);
-    const AclCheckResult in_script = sent->check(*command, request);
+    const AclCheckResult verdict = own.check(*command, request, {});
+    const AclCheckResult in_script = sent->check(*command, request, {});
     check(verdict.denial_reason == in_script.denial_reason &&
               verdict.argument_index == in_script.argument_index,
           "a script may do something else than its user");

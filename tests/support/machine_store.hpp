@@ -47,6 +47,7 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
   }
   [[nodiscard]] std::size_t proposed() const { return entries_.size(); }
   [[nodiscard]] Index applied() const { return applied_; }
+  [[nodiscard]] ClusterVersion cluster_version() const override { return version; }
 
   WriteTicket propose(GroupId /*group*/, Operation operation, Waiter& waiter) override {
     if (refusal) {
@@ -119,7 +120,8 @@ class MachineStore final : public FakeStore, public KeyChangeTracker {
   std::uint64_t time_ms = 1000;
   std::optional<Refusal> refusal;  // of everything
   bool refuses_outcomes = false;   // what was applied is reported as unknown
-  bool forwards_writes = false;    // as a follower does
+  ClusterVersion version = ClusterVersion::kNewest;
+  bool forwards_writes = false;  // as a follower does
 
  private:
   std::vector<raft::Entry> entries_;

@@ -105,6 +105,7 @@ struct ReadCall {
   // must return quickly (`budget.must_finish_quickly`).
   std::uint64_t max_steps = kMinReadStepLimit;
   std::uint64_t max_steps_between_commands = Budget::kUnlimited;
+  std::uint32_t database_count = kStandardDatabaseCount;  // for a script's ACL checks
   bool is_in_transaction_or_script = false;
 
   // Release 1.2 looks up some keys a second time, to notice a concurrent write. That is needless

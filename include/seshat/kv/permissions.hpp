@@ -4,6 +4,7 @@
 //   a user's ACL selectors ─┬─> Permissions ──> check(GET, [get, a]):    kNone (allowed)
 //   the command table ──────┘                   check(SET, [set, a, 1]): kCommand
 //                                               check(GET, [get, b]):    kKey, argument 1
+//                                               check(SELECT, [select, 5]): kDatabase, argument 1
 //
 // An unrestricted user has no Permissions object, so checks cost nothing (server/users.hpp).
 //
@@ -30,6 +31,7 @@
 #include "seshat/base/keyed_hash.hpp"
 #include "seshat/kv/command.hpp"
 #include "seshat/kv/users.hpp"
+#include "seshat/resp.hpp"
 
 namespace seshat {
 
@@ -115,15 +117,111 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   return std::ranges::find(categories, category) != categories.end();
 }
 
+// ---- What commands do with databases ------------------------------------------------------------
+
+// The databases as a client or a script sees them when it sends a request.
+struct DatabaseSelection {
+  std::uint32_t selected = 0;
+  // The number of databases. Higher numbers are not checked, so the command must refuse them.
+  std::uint32_t count = kStandardDatabaseCount;
+};
+
+// The databases that a request reads or changes.
+struct DatabaseAccess {
+  struct Database {
+    std::uint32_t number;
+    std::size_t argument_index;  // the argument to report if the database is denied
+  };
+  bool needs_all = false;
+  std::array<std::optional<Database>, 2> databases = {};
+};
+
+namespace permissions_detail {
+
+// Returns whether the request is CLIENT TRACKING ON with BCAST.
+inline bool starts_broadcast_tracking(const Command& command, Args args) {
+  if (command.name != "client|tracking" || args.size() < 3 || !equals_ignoring_case(args[2], "on"))
+    return false;
+  for (std::size_t i = 3; i < args.size(); ++i) {
+    if (equals_ignoring_case(args[i], "bcast")) return true;
+    if (equals_ignoring_case(args[i], "prefix")) ++i;
+  }
+  return false;
+}
+
+inline bool needs_all_databases(const Command& command, Args args) {
+  // Scripts and functions belong to no database.
+  if (command.access_scope == AccessScope::kEverything)
+    return command.has_flag(kAdmin) || command.group != "scripting";
+  // These are not sent to every shard, so they have another AccessScope. BCAST reports the names
+  // of the keys that change in any database.
+  return command.name == "sync" || command.name == "seshat.backup" ||
+         command.name.starts_with("seshat.import|") || starts_broadcast_tracking(command, args);
+}
+
+inline bool uses_selected_database(const Command& command) {
+  if (command.group != "scripting") return command.accesses_keys();
+  const bool runs_script = command.keys.numkeys_position != 0;
+  return runs_script ||
+         categories_detail::is_one_of(command, categories_detail::kFunctionWriteCommands);
+}
+
+// Returns the database that args[index] names, or nullopt if there is no such database.
+inline std::optional<DatabaseAccess::Database> database_at(Args args, std::size_t index,
+                                                           std::uint32_t database_count) {
+  if (index >= args.size()) return std::nullopt;  // redis.acl_check_cmd() checks no arity
+  const std::optional<std::int64_t> number = resp::parse_integer(args[index]);
+  if (!number || *number < 0 || *number >= database_count) return std::nullopt;
+  return DatabaseAccess::Database{static_cast<std::uint32_t>(*number), index};
+}
+
+// Returns the database in the last DB option of COPY. As in Valkey, a denial names the command.
+inline std::optional<DatabaseAccess::Database> copy_target(Args args,
+                                                           std::uint32_t database_count) {
+  std::optional<DatabaseAccess::Database> target;
+  for (std::size_t i = 3; i < args.size(); ++i) {
+    if (equals_ignoring_case(args[i], "db")) target = database_at(args, ++i, database_count);
+  }
+  if (target) target->argument_index = 0;
+  return target;
+}
+
+}  // namespace permissions_detail
+
+// Returns the databases that a request needs. Leaves out arguments that name no database, so that
+// the client gets the command's own error.
+[[nodiscard]] inline DatabaseAccess database_access_of(const Command& command, Args args,
+                                                       DatabaseSelection selection) {
+  namespace detail = permissions_detail;
+  const auto argument = [&](std::size_t index) {
+    return detail::database_at(args, index, selection.count);
+  };
+  const DatabaseAccess::Database selected{selection.selected, 0};
+  if (detail::needs_all_databases(command, args)) return {.needs_all = true};
+  if (command.name == "select") return {.databases = {argument(1)}};
+  if (command.name == "swapdb") {
+    if (!argument(1) || !argument(2)) return {};
+    return {.databases = {argument(1), argument(2)}};
+  }
+  if (command.name == "move") return {.databases = {argument(2), selected}};
+  if (command.access_scope == AccessScope::kOptionalSecondDatabase)
+    return {.databases = {detail::copy_target(args, selection.count), selected}};
+  // Another command with two databases, as of an add-on, does not tell which one is the second.
+  if (command.access_scope == AccessScope::kTwoDatabases) return {.needs_all = true};
+  if (detail::uses_selected_database(command)) return {.databases = {selected}};
+  return {};
+}
+
 // ---- Permissions --------------------------------------------------------------------------------
 
 // The reason why ACL rules deny a request, or kNone. If a user's selectors deny a request for
 // different reasons, the reason that comes last in this enum is reported.
-enum class DenialReason : std::uint8_t { kNone, kCommand, kKey, kChannel };
+enum class DenialReason : std::uint8_t { kNone, kDatabase, kCommand, kKey, kChannel };
 
 struct AclCheckResult {
   DenialReason denial_reason = DenialReason::kNone;
-  std::size_t argument_index = 0;  // position of the denied key or channel in the request
+  // The position of the denied database, key or channel in the request. 0 if no argument names it.
+  std::size_t argument_index = 0;
 
   [[nodiscard]] bool is_allowed() const { return denial_reason == DenialReason::kNone; }
 };
@@ -140,7 +238,8 @@ class Permissions {
  public:
   // Builds the permissions from a user's ACL selectors. `commands` lists every command that a
   // request may name. The command names must outlive this object.
-  Permissions(const std::vector<acl::Selector>& selectors, CommandTable commands) {
+  Permissions(const std::vector<acl::Selector>& selectors, CommandTable commands)
+      : has_database_limits_(acl::has_database_limits(selectors)) {
     for (const acl::Selector& selector : selectors) {
       selectors_.emplace_back(selector, commands);
       if (!rules_text_.empty()) rules_text_ += '\n';
@@ -149,25 +248,27 @@ class Permissions {
   }
 
   // Checks a request against the user's ACL selectors. One selector must allow the command and all
-  // its keys and channels. If none does, returns the most specific denial, as Redis does. A request
-  // is also denied if its keys or channels take too long to match against the patterns.
-  [[nodiscard]] AclCheckResult check(const Command& command, Args args) const {
+  // its databases, keys and channels. If none does, returns the most specific denial, as Redis
+  // does. A request is also denied if its keys or channels take too long to match the patterns.
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args,
+                                     DatabaseSelection selection) const {
     GlobMatcher glob(kMaxGlobSteps);
-    return check(command, args, glob);
+    return check(command, args, selection, glob);
   }
   // Checks the request, and adds the cost of the check to `work_units` (base/budget.hpp).
-  [[nodiscard]] AclCheckResult check(const Command& command, Args args,
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args, DatabaseSelection selection,
                                      std::uint64_t& work_units) const {
     constexpr std::uint64_t kWorkPerSelector = 50;
     constexpr std::uint64_t kWorkPerGlobStep = 4;
     GlobMatcher glob(kMaxGlobSteps);
-    const AclCheckResult verdict = check(command, args, glob);
+    const AclCheckResult verdict = check(command, args, selection, glob);
     work_units += kWorkPerSelector * selectors_.size() + kWorkPerGlobStep * glob.steps_used();
     return verdict;
   }
   [[nodiscard]] bool allows_everything() const {
     return std::ranges::any_of(selectors_, &CompiledSelector::allows_everything);
   }
+  [[nodiscard]] bool has_database_limits() const { return has_database_limits_; }
   // Returns the selectors as ACL rules, one selector per line.
   [[nodiscard]] const std::string& rules_text() const { return rules_text_; }
   // Parses the result of rules_text(). Returns nullopt if `text` is malformed.
@@ -187,10 +288,21 @@ class Permissions {
   // The work limit for matching ACL patterns in one permission check.
   static constexpr std::uint64_t kMaxGlobSteps = 32 * GlobMatcher::kMaxStepsOnEventLoop;
 
-  [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const {
-    AclCheckResult most_specific_denial{DenialReason::kCommand, 0};
+  [[nodiscard]] AclCheckResult check(const Command& command, Args args, DatabaseSelection selection,
+                                     GlobMatcher& glob) const {
+    if (!has_database_limits_) return check_selectors(command, args, nullptr, glob);
+    const DatabaseAccess access = database_access_of(command, args, selection);
+    return check_selectors(command, args, &access, glob);
+  }
+  // Checks the request against each selector. If `access` is null, databases are not checked.
+  [[nodiscard]] AclCheckResult check_selectors(const Command& command, Args args,
+                                               const DatabaseAccess* access,
+                                               GlobMatcher& glob) const {
+    AclCheckResult most_specific_denial{DenialReason::kDatabase, 0};
     for (const CompiledSelector& selector : selectors_) {
-      const AclCheckResult verdict = selector.check(command, args, glob);
+      AclCheckResult verdict;
+      if (access != nullptr) verdict = selector.check_databases(*access);
+      if (verdict.is_allowed()) verdict = selector.check(command, args, glob);
       if (verdict.is_allowed()) return verdict;
       const bool is_more_specific = verdict.denial_reason > most_specific_denial.denial_reason ||
                                     (verdict.denial_reason == most_specific_denial.denial_reason &&
@@ -200,15 +312,17 @@ class Permissions {
     return most_specific_denial;
   }
 
-  // One ACL selector (a set of command, key and channel rules), prepared for checking requests.
+  // One ACL selector (a set of rules), prepared for checking requests.
   class CompiledSelector {
    public:
     CompiledSelector(acl::Selector selector, CommandTable commands);
     [[nodiscard]] AclCheckResult check(const Command& command, Args args, GlobMatcher& glob) const;
+    [[nodiscard]] AclCheckResult check_databases(const DatabaseAccess& access) const;
     [[nodiscard]] bool may_use_channel(std::string_view channel, bool is_pattern,
                                        GlobMatcher& glob) const;
     [[nodiscard]] bool allows_everything() const {
-      return selector_.allows_all_keys && selector_.allows_all_channels && allows_all_commands();
+      return selector_.allows_all_keys && selector_.allows_all_channels &&
+             selector_.allows_all_databases && allows_all_commands();
     }
 
    private:
@@ -227,6 +341,7 @@ class Permissions {
     std::map<std::string_view, std::vector<std::string>> allowed_first_arguments_;
   };
 
+  bool has_database_limits_;
   std::vector<CompiledSelector> selectors_;
   std::string rules_text_;
 };
@@ -466,6 +581,17 @@ inline bool Permissions::CompiledSelector::may_use_channel(std::string_view chan
   });
 }
 
+inline AclCheckResult Permissions::CompiledSelector::check_databases(
+    const DatabaseAccess& access) const {
+  if (selector_.allows_all_databases) return {};
+  if (access.needs_all) return {DenialReason::kDatabase, 0};
+  for (const auto& database : access.databases) {
+    if (database && !std::ranges::binary_search(selector_.databases, database->number))
+      return {DenialReason::kDatabase, database->argument_index};
+  }
+  return {};
+}
+
 inline AclCheckResult Permissions::CompiledSelector::check(const Command& command, Args args,
                                                            GlobMatcher& glob) const {
   if (!may_run(command, args)) return {DenialReason::kCommand, 0};
@@ -501,8 +627,10 @@ class ScriptPermissions {
       : permissions_(parse_or_deny_all(rules_text, commands)), commands_(commands) {}
 
   // Returns the error text if the user may not run the command with these arguments, else "".
-  [[nodiscard]] std::string_view find_permission_error(const Command& command, Args args) const {
-    return denial_error_text(permissions_.check(command, args, spent_work_units_).denial_reason);
+  [[nodiscard]] std::string_view find_permission_error(const Command& command, Args args,
+                                                       DatabaseSelection selection) const {
+    return denial_error_text(
+        permissions_.check(command, args, selection, spent_work_units_).denial_reason);
   }
   // Returns the work spent on permission checks, and resets that counter.
   [[nodiscard]] std::uint64_t take_spent_work_units() const {
@@ -510,8 +638,9 @@ class ScriptPermissions {
   }
   // Returns the error text if the user may not run `args`, else "". args[0] must be a known
   // command.
-  [[nodiscard]] std::string_view find_permission_error(Args args) const {
-    return find_permission_error(*find_command(commands_, args[0]), args);
+  [[nodiscard]] std::string_view find_permission_error(Args args,
+                                                       DatabaseSelection selection) const {
+    return find_permission_error(*find_command(commands_, args[0]), args, selection);
   }
 
   // Returns the error text for `denial`, or "" if nothing was denied. Unlike in Redis, the text
@@ -520,6 +649,8 @@ class ScriptPermissions {
     switch (denial) {
       case DenialReason::kNone:
         return {};
+      case DenialReason::kDatabase:
+        return "ERR ACL failure in script: No permissions to access database";
       case DenialReason::kCommand:
         return "ERR ACL failure in script: User has no permissions to run this command";
       case DenialReason::kKey:
@@ -544,8 +675,8 @@ class ScriptPermissions {
 
 // Returns the ACL denial that a script's error text reports, or kNone for any other error.
 [[nodiscard]] inline DenialReason denial_reason_from_error(std::string_view error) {
-  for (const DenialReason denial :
-       {DenialReason::kCommand, DenialReason::kKey, DenialReason::kChannel}) {
+  for (const DenialReason denial : {DenialReason::kDatabase, DenialReason::kCommand,
+                                    DenialReason::kKey, DenialReason::kChannel}) {
     if (error.starts_with(ScriptPermissions::denial_error_text(denial))) return denial;
   }
   return DenialReason::kNone;

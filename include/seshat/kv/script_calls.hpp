@@ -88,11 +88,12 @@ inline constexpr auto kKeylessCommands = std::to_array<Command>({
 // Returns whether `user_permissions` allow the command, for redis.acl_check_cmd(). Returns nullopt
 // if the command is unknown. If `user_permissions` is null, everything is allowed.
 [[nodiscard]] inline std::optional<bool> is_permitted_by_acl(
-    const CommandIndex& known_commands, Args args, const ScriptPermissions* user_permissions) {
+    const CommandIndex& known_commands, Args args, const ScriptPermissions* user_permissions,
+    DatabaseSelection selection) {
   const Command* const command = known_commands.find(args);
   if (command == nullptr) return std::nullopt;
   return user_permissions == nullptr ||
-         user_permissions->find_permission_error(*command, args).empty();
+         user_permissions->find_permission_error(*command, args, selection).empty();
 }
 
 // Returns the extra steps (Lua instructions) to charge when a script calls COMMAND. The charge

@@ -88,6 +88,11 @@ class TransactionQueue {
     commands_.push_back({&command, {args.begin(), args.end()}});
     queued_commands_bytes_ += command_size_bytes(args);
   }
+  // Returns the database of the last valid SELECT in the queue, or nullopt if there is none.
+  [[nodiscard]] std::optional<std::uint32_t> selected_database() const {
+    return selected_database_;
+  }
+  void record_select(std::uint32_t database) { selected_database_ = database; }
   // Returns whether the client can watch this many more keys without exceeding kMaxWatchedKeys.
   [[nodiscard]] bool can_watch_more_keys(std::size_t key_count) const {
     return watched_keys_.size() + key_count <= kMaxWatchedKeys;
@@ -118,6 +123,7 @@ class TransactionQueue {
   bool is_in_multi_ = false;
   bool must_abort_ = false;
   bool watch_failed_ = false;
+  std::optional<std::uint32_t> selected_database_;
   std::size_t queued_commands_bytes_ = 0;
   std::vector<QueuedCommand> commands_;
   std::vector<WatchedKey> watched_keys_;

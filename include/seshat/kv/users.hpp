@@ -7,6 +7,8 @@
 //        ──> format_user_rules():  "on #2bb8... ~cache:* resetchannels -@all ...", for ACL LIST
 //
 // kv/permissions.hpp decides what a user may do. Rules and error texts are those of Redis 7.0.
+// The rules about databases are those of Valkey 9.1. Release 1.2 can't parse them, so they are
+// stored only for users that have such limits.
 // A rule such as "+@read" is not expanded into commands, so it also covers the commands that later
 // releases add. A rule is dropped when a later rule overrides it.
 //
@@ -33,6 +35,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <limits>
 #include <map>
 #include <mutex>
 #include <optional>
@@ -61,16 +64,23 @@ struct KeyPattern {
 };
 
 // An ACL selector: a set of permissions. A request is allowed only if a single selector allows its
-// command, keys and channels.
+// databases, command, keys and channels.
 struct Selector {
   bool allows_all_keys = false;
   std::vector<KeyPattern> key_patterns;
   bool allows_all_channels = false;
   std::vector<std::string> channel_patterns;
+  bool allows_all_databases = true;
+  std::vector<std::uint32_t> databases;  // sorted; empty if all databases are allowed
   // Whether the command rules begin with +@all instead of -@all.
   bool allows_commands_by_default = false;
   std::vector<std::string> command_rules;  // rules after +@all or -@all, in order, such as "+get"
 };
+
+// Returns whether at least one of the selectors is limited to some databases.
+[[nodiscard]] inline bool has_database_limits(std::span<const Selector> selectors) {
+  return !std::ranges::all_of(selectors, &Selector::allows_all_databases);
+}
 
 // An ACL user.
 struct User {
@@ -106,8 +116,10 @@ struct RuleError {
   std::string_view reason;
 };
 
-// Returns the ACL SETUSER rules that recreate `selector`.
-[[nodiscard]] std::vector<std::string> rules_of(const Selector& selector);
+// Returns the ACL SETUSER rules that recreate `selector`. "alldbs" is the default, and is left out
+// unless `shows_alldbs` is set.
+[[nodiscard]] std::vector<std::string> rules_of(const Selector& selector,
+                                                bool shows_alldbs = false);
 
 // ---- Texts --------------------------------------------------------------------------------------
 
@@ -234,7 +246,69 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
   return {};
 }
 
+// ---- Rules about databases ----------------------------------------------------------------------
+
+inline constexpr std::string_view kDatabaseListPrefix = "db=";
+
+inline bool is_database_rule(std::string_view rule) {
+  return equals_ignoring_case(rule, "alldbs") || equals_ignoring_case(rule, "resetdbs") ||
+         equals_ignoring_case(rule.substr(0, kDatabaseListPrefix.size()), kDatabaseListPrefix);
+}
+
+// Appends the database that `text` names, such as "1", "01" or "+1". It need not exist. Returns an
+// error text, or "".
+inline std::string_view append_database(std::vector<std::uint32_t>& databases,
+                                        std::string_view text) {
+  constexpr std::uint64_t kMaxDatabaseId = std::numeric_limits<std::int32_t>::max();
+  const bool is_negative = text.starts_with('-');
+  if (is_negative || text.starts_with('+')) text.remove_prefix(1);
+  if (text.empty() || text.find_first_not_of("0123456789") != text.npos) return kSyntaxError;
+  std::uint64_t database = 0;
+  for (const char digit : text) {
+    database = database * 10 + static_cast<std::uint64_t>(digit - '0');
+    if (database > (is_negative ? 0 : kMaxDatabaseId))
+      return "The provided database ID is out of range";
+  }
+  databases.push_back(static_cast<std::uint32_t>(database));
+  return {};
+}
+
+// Parses a list such as "2,1" into sorted, distinct `databases`. Returns an error text, or "".
+inline std::string_view parse_database_list(std::string_view list,
+                                            std::vector<std::uint32_t>& databases) {
+  if (list.empty() || list.ends_with(',')) return kSyntaxError;
+  while (!list.empty()) {
+    const std::string_view item = list.substr(0, list.find(','));
+    list.remove_prefix(std::min(item.size() + 1, list.size()));
+    const std::string_view error = append_database(databases, item);
+    if (!error.empty()) return error;
+  }
+  std::ranges::sort(databases);
+  databases.erase(std::unique(databases.begin(), databases.end()), databases.end());
+  return {};
+}
+
+// Applies alldbs, resetdbs or db=list. Each replaces the selector's databases. Returns an error
+// text, or "".
+inline std::string_view apply_database_rule(Selector& selector, std::string_view rule) {
+  std::vector<std::uint32_t> databases;
+  if (rule.find('=') != rule.npos) {
+    const std::string_view error =
+        parse_database_list(rule.substr(kDatabaseListPrefix.size()), databases);
+    if (!error.empty()) return error;
+  }
+  selector.allows_all_databases = equals_ignoring_case(rule, "alldbs");
+  selector.databases = std::move(databases);
+  return {};
+}
+
 }  // namespace detail
+
+// Returns whether `rule` is a rule about databases, or a selector in parentheses that has one.
+[[nodiscard]] inline bool mentions_databases(std::string_view rule) {
+  if (!rule.starts_with('(')) return detail::is_database_rule(rule);
+  return std::ranges::any_of(split(rule.substr(1, rule.size() - 2), " "), detail::is_database_rule);
+}
 
 // Applies one rule to a selector. Returns why the rule is invalid, or an empty string.
 [[nodiscard]] inline std::string_view apply_selector_rule(
@@ -249,6 +323,8 @@ inline std::string_view add_channel_pattern(Selector& selector, std::string_view
     selector.channel_patterns.clear();
   } else if (rule_is("allcommands") || rule_is("nocommands")) {
     detail::add_command_rule(selector, rule_is("allcommands") ? '+' : '-', "@all");
+  } else if (detail::is_database_rule(rule)) {
+    return detail::apply_database_rule(selector, rule);
   } else if (rule.starts_with('~') || rule.starts_with('%')) {
     return detail::add_key_pattern(selector, rule);
   } else if (rule.starts_with('&')) {
@@ -364,7 +440,17 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
 
 // ---- As text ------------------------------------------------------------------------------------
 
-inline std::vector<std::string> rules_of(const Selector& selector) {
+// Returns the rule that gives a selector its databases: "alldbs", "resetdbs", or one like "db=1,2".
+[[nodiscard]] inline std::string database_rule_of(const Selector& selector) {
+  if (selector.allows_all_databases) return "alldbs";
+  if (selector.databases.empty()) return "resetdbs";
+  std::string rule(detail::kDatabaseListPrefix);
+  for (const std::uint32_t database : selector.databases) rule += std::to_string(database) + ',';
+  rule.pop_back();
+  return rule;
+}
+
+inline std::vector<std::string> rules_of(const Selector& selector, bool shows_alldbs) {
   std::vector<std::string> rules;
   if (selector.allows_all_keys) rules.emplace_back("~*");
   for (const KeyPattern& key_pattern : selector.key_patterns) {
@@ -378,6 +464,7 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
   }
   rules.emplace_back(selector.allows_all_channels ? "&*" : "resetchannels");
   for (const std::string& channel : selector.channel_patterns) rules.push_back("&" + channel);
+  if (shows_alldbs || !selector.allows_all_databases) rules.push_back(database_rule_of(selector));
   rules.emplace_back(selector.allows_commands_by_default ? "+@all" : "-@all");
   rules.insert(rules.end(), selector.command_rules.begin(), selector.command_rules.end());
   return rules;
@@ -397,8 +484,9 @@ inline std::vector<std::string> rules_of(const Selector& selector) {
 [[nodiscard]] inline std::vector<std::string> rules_of(const User& user) {
   std::vector<std::string> rules = flags_of(user);
   for (const std::string& hash : user.password_hashes) rules.push_back("#" + hash);
+  const bool shows_alldbs = has_database_limits(user.selectors);
   for (std::size_t i = 0; i < user.selectors.size(); ++i) {
-    const std::vector<std::string> selector_rules = rules_of(user.selectors[i]);
+    const std::vector<std::string> selector_rules = rules_of(user.selectors[i], shows_alldbs);
     if (i == 0) {
       rules.insert(rules.end(), selector_rules.begin(), selector_rules.end());
     } else {

@@ -75,9 +75,9 @@ inline constexpr std::string_view kProtectedModeError =
 class AclLog {
  public:
   struct Entry {
-    std::string_view reason;    // "command", "key", "channel" or "auth"
+    std::string_view reason;    // "database", "command", "key", "channel" or "auth"
     std::string_view context;   // "toplevel", "multi" or "lua"
-    std::string denied_object;  // the command, key or channel that was denied
+    std::string denied_object;  // the database, command, key or channel that was denied
     std::string user;
     std::string client_info;  // the most recently refused client, as a line of CLIENT LIST
     // The time of the most recent denial in this entry.

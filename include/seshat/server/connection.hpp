@@ -266,6 +266,9 @@ class Connection {
   [[nodiscard]] bool acl_allows_ongoing_commands() const {
     if (session_.is_monitor && !is_allowed_by_acl({"monitor"})) return false;
     if (session_.tracking.is_on() && !is_allowed_by_acl({"client", "tracking", "on"})) return false;
+    if (session_.tracking.mode == ClientTracking::Mode::kBroadcast &&
+        !is_allowed_by_acl({"client", "tracking", "on", "bcast"}))
+      return false;
     if (is_streaming_reply() &&
         !is_allowed_by_acl({in_flight_requests_.reply_stream.command->name}))
       return false;
@@ -283,7 +286,8 @@ class Connection {
   // Returns whether the user's ACL rules allow the command in `command_args`.
   [[nodiscard]] bool is_allowed_by_acl(std::initializer_list<std::string_view> command_args) const {
     const Args args(command_args.begin(), command_args.size());
-    return session_.permissions->check(*lookup_command(args), args).is_allowed();
+    return in_flight_requests_.check_acl(*lookup_command(args), args, session_.database)
+        .is_allowed();
   }
   // Executes or refuses one request. Returns false if the request has to wait.
   [[nodiscard]] bool try_handle_request(Args args, std::uint64_t& now_us) {

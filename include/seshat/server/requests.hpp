@@ -583,6 +583,25 @@ class InFlightRequests {
     if (const TraceHandle handle = request.trace_handle())
       host.control().tracer.record_event(handle, kind);
   }
+  // Checks whether the client's user may run a request while `database` is selected.
+  [[nodiscard]] AclCheckResult check_acl(const Command& command, Args args,
+                                         std::uint32_t database) const {
+    if (session.permissions == nullptr) return {};
+    // Every database that the command may accept must be checked. SELECT has the session's limit.
+    // MOVE has the node's, but accepts at least the standard databases in a transaction.
+    const std::uint32_t database_count =
+        command.has_flag(kSelectsDatabase)
+            ? session.database_count
+            : std::max(host.limits().database_count, kStandardDatabaseCount);
+    return session.permissions->check(command, args, {database, database_count});
+  }
+  // Returns whether the client's ACL rules can't be sent with `command`, because nodes of release
+  // 1.2 could not parse them. Only users of client.acl_file can have such rules.
+  [[nodiscard]] bool are_acl_rules_too_new_for(const Command& command) const {
+    return command.has_flag(kScripting) && session.permissions != nullptr &&
+           session.permissions->has_database_limits() &&
+           host.store().cluster_version() < ClusterVersion::k2_0;
+  }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.
   [[nodiscard]] std::string_view acl_rules_text() const {
     return session.permissions ? std::string_view(session.permissions->rules_text())

@@ -25,7 +25,7 @@ std::string answer(const Permissions& permissions, std::string_view line) {
   const tests::Words args = tests::split(line);
   const Command* command = kv::find(args);
   REQUIRE(command != nullptr);
-  const AclCheckResult verdict = permissions.check(*command, args);
+  const AclCheckResult verdict = permissions.check(*command, args, {});
   if (verdict.is_allowed()) return "ok";
   return verdict.denial_reason == DenialReason::kCommand
              ? "command"
@@ -178,7 +178,7 @@ TEST_CASE("channels must be allowed, and patterns as they are written", "[permis
     command.name = args[0];
     command.group = "pubsub";
     if (args[0] == "spublish") command.keys = {1, 1, 1, "not_key"};
-    return permissions.check(command, args).denial_reason == DenialReason::kChannel;
+    return permissions.check(command, args, {}).denial_reason == DenialReason::kChannel;
   };
   CHECK_FALSE(denied("publish news:a message"));
   CHECK(denied("publish other message"));

@@ -2,6 +2,7 @@
 // taken from Redis 7.0.15.
 #include "seshat/server/commands/acl.hpp"
 
+#include <algorithm>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -83,6 +84,7 @@ std::string bulk(std::string_view text) {
 
 const std::string kNoKey = "-NOPERM No permissions to access a key\r\n";
 const std::string kNoChannel = "-NOPERM No permissions to access a channel\r\n";
+const std::string kNoDatabase = "-NOPERM No permissions to access database\r\n";
 std::string no_command(const std::string& name, const std::string& user = "alice") {
   return "-NOPERM User " + user + " has no permissions to run the '" + name + "' command\r\n";
 }
@@ -488,5 +490,127 @@ TEST_CASE("a client.acl_file that can't be read is an error, and not a file with
   REQUIRE_FALSE(directory);
   CHECK_THAT(directory.error().text, StartsWith("client.acl_file /: can't be read: "));
 }
+
+// ---- Databases. tests/redis/acl_databases.txt compares the replies with those of Valkey 9.1.
+
+TEST_CASE("rules about databases are stored only for a user that has limits", "[acl]") {
+  Node node;
+  Client admin(node);
+  const auto is_stored = [&](std::string_view text) {
+    return std::ranges::any_of(node.db.map.bytes, [&](const auto& row) {
+      return row.second.find(text) != row.second.npos;
+    });
+  };
+  admin.ask("ACL SETUSER u DB=2,+1,02 (+get)");
+  CHECK((is_stored("\ndb=1,2\n") && is_stored("alldbs")));
+  CHECK_THAT(admin.ask("ACL SETUSER u db=3 db=4,x"), EndsWith("'db=4,x': Syntax error\r\n"));
+  CHECK_THAT(admin.ask("ACL GETUSER u"), ContainsSubstring(bulk("databases") + bulk("db=1,2")));
+  admin.ask("ACL SETUSER u alldbs");
+  CHECK_FALSE((is_stored("db=") || is_stored("alldbs")));  // so release 1.2 can read the user
+  CHECK_THAT(admin.ask("ACL GETUSER u"), !ContainsSubstring("databases"));
+}
+
+TEST_CASE("a user can't reach another database with any command", "[acl]") {
+  const std::string request =
+      GENERATE("GET k", "WATCH k", "FLUSHDB", "MOVE k 1", "COPY k l", "COPY k l DB 1", "SELECT 2",
+               "SWAPDB 1 2", "SWAPDB 2 1", "CLUSTER GETKEYSINSLOT 0 1", "SELECT 1\r\nMOVE k 2",
+               "SELECT 1\r\nCOPY k l REPLACE DB 2", "SELECT 1\r\nCOPY k l DB 1 DB 2",
+               "SELECT 1\r\nFLUSHALL", "SELECT 1\r\nSYNC", "SELECT 1\r\nSESHAT.BACKUP BEGIN",
+               "SELECT 1\r\nSESHAT.IMPORT MARK 0", "SELECT 1\r\nCLIENT TRACKING ON PREFIX a BCAST");
+  INFO(request);
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass ~* &* +@all db=1\r\nAUTH u x");
+  CHECK_THAT(client.ask(request), EndsWith(kNoDatabase));
+  CHECK(node.server.access.acl_log.denial_count("database") == 1);
+  CHECK(client.ask("SELECT 1\r\nSET k 1\r\nCOPY k l") == "+OK\r\n+OK\r\n:1\r\n");
+}
+
+TEST_CASE("an administrator's command about everything needs all databases", "[acl]") {
+  const Command command{.name = "new", .flags = kAdmin, .access_scope = AccessScope::kEverything};
+  const std::vector<std::string_view> args = {"new"};
+  CHECK(database_access_of(command, args, {}).needs_all);
+}
+
+TEST_CASE("a database is checked if it is newer than the client's connection", "[acl]") {
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass ~* &* +@all db=0\r\nAUTH u x");
+  CHECK(client.ask("MOVE k 20") == "-ERR DB index is out of range\r\n");
+  node.kv_limits.database_count = 32;
+  CHECK(client.ask("MOVE k 20") == kNoDatabase);
+}
+
+TEST_CASE("a queued command is checked in the database of the SELECT before it", "[acl]") {
+  Node node;
+  Client admin(node);
+  Client client(node);
+  admin.ask("ACL SETUSER u on nopass ~* +@all db=1 (db=2 +select)");
+  CHECK(client.ask("AUTH u x\r\nMULTI\r\nSELECT 1\r\nSET k 1\r\nEXEC") ==
+        "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
+  CHECK_THAT(client.ask("MULTI\r\nSELECT 2\r\nSET k 2"), EndsWith(no_command("set", "u")));
+  CHECK(client.ask("DISCARD\r\nGET k") == "+OK\r\n" + bulk("1"));
+  admin.ask("ACL SETUSER u db=1,2");
+  CHECK_THAT(client.ask("MULTI\r\nSELECT 2\r\nSET k 2"), EndsWith("+QUEUED\r\n+QUEUED\r\n"));
+  admin.ask("ACL SETUSER u db=1");
+  CHECK_THAT(client.ask("EXEC"), StartsWith("-EXECABORT "));
+  CHECK(admin.ask("SELECT 2\r\nEXISTS k") == "+OK\r\n:0\r\n");
+}
+
+TEST_CASE("a client with BCAST is disconnected when its user is limited to databases", "[acl]") {
+  Node node;
+  Client admin(node);
+  Client client(node);
+  admin.ask("ACL SETUSER u on nopass ~* +@all");
+  REQUIRE(client.ask("AUTH u x\r\nCLIENT TRACKING ON BCAST") == "+OK\r\n+OK\r\n");
+  admin.ask("ACL SETUSER u db=0");
+  CHECK(client.connection.is_closing());
+}
+
+TEST_CASE("rules about databases are refused while the cluster's version is 1.2", "[acl]") {
+  Node node;
+  Client admin(node);
+  node.db.version = ClusterVersion::k1_2;
+  for (const std::string rule : {"db=1", "ALLDBS", "resetdbs", "(+get db=1)"})
+    CHECK_THAT(admin.ask("ACL SETUSER u " + rule), ContainsSubstring("cluster version 2.0"));
+  CHECK(admin.ask("ACL SETUSER db=1 ~db=1 >db=1\r\nACL DELUSER u alldbs") == "+OK\r\n:0\r\n");
+}
+
+#ifdef SESHAT_WITH_LUA
+TEST_CASE("a script is checked in the database that it has selected", "[acl]") {
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass ~* +@all db=0 (db=1 +select)\r\nAUTH u x");
+  const std::string start = GENERATE("", "redis.call('set', 'k', 1) ");  // a read, or a log entry
+  const auto run = [&](const std::string& code) {
+    return client.ask("EVAL \"" + start + code + "\" 0");
+  };
+  const std::string denied = "-ERR ACL failure in script: No permissions to access database\r\n";
+  CHECK(run("return redis.pcall('select', 2)") == denied);
+  CHECK(node.server.access.acl_log.denial_count("database") == 1);
+  CHECK(run("return redis.pcall('get', 'absent')") == "$-1\r\n");
+  CHECK_THAT(run("redis.call('select', 1) return redis.pcall('get', 'k')"),
+             StartsWith("-ERR ACL failure in script"));
+  CHECK(run("return redis.acl_check_cmd('move', 'k', 1) and 1 or 0") == ":0\r\n");
+  CHECK(run("return redis.acl_check_cmd('swapdb') and 1 or 0") == ":1\r\n");
+}
+
+TEST_CASE("a user with databases can't send scripts while the cluster's version is 1.2", "[acl]") {
+  Node node;
+  Client client(node);
+  node.db.version = ClusterVersion::k1_2;
+  const auto load = [&](const std::string& rule) {
+    node.server.access.users.set_acl_file_users(
+        *parse_acl_file("user u on nopass ~* +@all " + rule, all_commands()), all_commands());
+    client.connection.refresh_permissions();
+  };
+  load("alldbs");
+  CHECK_THAT(client.ask("AUTH u x\r\nMULTI\r\nEVAL \"return 1\" 0"), EndsWith("+QUEUED\r\n"));
+  load("db=0");
+  CHECK_THAT(client.ask("EXEC"), ContainsSubstring("cluster version 2.0"));
+  CHECK_THAT(client.ask("EVAL \"return 1\" 0"), ContainsSubstring("cluster version 2.0"));
+  CHECK(client.ask("SET k 1\r\nSELECT 1") == "+OK\r\n" + kNoDatabase);
+}
+#endif
 
 }  // namespace seshat::acl_commands_test

@@ -90,8 +90,7 @@ namespace seshat {
   for (const std::string& name : users.names()) {
     const Account* account = users.find(name);
     if (name == acl::kDefaultUserName || !account->user.is_enabled) continue;
-    if (!account->permissions ||
-        account->permissions->check(info, kRequest).denial_reason == DenialReason::kNone)
+    if (!account->permissions || account->permissions->check(info, kRequest, {}).is_allowed())
       (*allowed)[name].password_hashes = account->user.password_hashes;
   }
   return [allowed](std::string_view name, std::string_view password) {

@@ -176,7 +176,7 @@ inline std::string validate_script_without_compiling(std::string_view body) {
   if (args.size() != 3) return "ERR Wrong number of args calling Redis command from script";
   if (args[1].size() > kMaxChannelNameBytes) return kChannelTooLargeError;
   const std::string_view permission_error =
-      user_permissions == nullptr ? "" : user_permissions->find_permission_error(args);
+      user_permissions == nullptr ? "" : user_permissions->find_permission_error(args, {});
   if (!permission_error.empty()) return permission_error;
   return is_read_only ? "ERR Write commands are not allowed from read-only scripts." : "";
 }
@@ -189,7 +189,9 @@ inline std::string validate_script_without_compiling(std::string_view body) {
     std::uint32_t current_database, resp::Writer& reply) {
   const auto database = arguments::parse_database_index(args[1]);
   const std::string_view permission_error =
-      user_permissions == nullptr ? "" : user_permissions->find_permission_error(args);
+      user_permissions == nullptr ? ""
+                                  : user_permissions->find_permission_error(
+                                        args, {current_database, kStandardDatabaseCount});
   if (!permission_error.empty()) {
     reply.error(permission_error);
   } else if (!database) {
@@ -210,7 +212,8 @@ inline std::string validate_script_without_compiling(std::string_view body) {
 [[nodiscard]] inline std::string validate_script_command(const Command* command, Args args,
                                                          bool is_read_only,
                                                          const ScriptPermissions* user_permissions,
-                                                         KeyScope scope) {
+                                                         KeyScope scope,
+                                                         DatabaseSelection selection) {
   if (command == nullptr) return std::string(unknown_command_error(args));
   if (!has_valid_arity(*command, args.size())) {
     return "ERR Wrong number of args calling Redis command from script";
@@ -219,7 +222,9 @@ inline std::string validate_script_without_compiling(std::string_view body) {
     return "ERR This Redis command is not allowed from script";
   }
   const std::string_view permission_error =
-      user_permissions == nullptr ? "" : user_permissions->find_permission_error(*command, args);
+      user_permissions == nullptr
+          ? ""
+          : user_permissions->find_permission_error(*command, args, selection);
   if (!permission_error.empty()) return std::string(permission_error);
   const std::string_view scope_error = key_scope::find_script_scope_error(scope, *command, args);
   if (!scope_error.empty()) return std::string(scope_error);
@@ -366,7 +371,7 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     return extra_steps_for_introspection(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
-    return is_permitted_by_acl(known_commands_, args, user_permissions_);
+    return is_permitted_by_acl(known_commands_, args, user_permissions_, database_selection());
   }
 
  private:
@@ -385,8 +390,9 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
       publish(args, writer);
       return is_within_memory_limit();
     }
-    std::string error_text = validate_script_command(command, args, is_read_only_,
-                                                     user_permissions_, script_invocation_.scope);
+    std::string error_text =
+        validate_script_command(command, args, is_read_only_, user_permissions_,
+                                script_invocation_.scope, database_selection());
     if (error_text.empty())
       error_text = kv::argument_size_error(*command, args, script_invocation_);
     if (!error_text.empty()) {
@@ -424,6 +430,9 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
   }
   [[nodiscard]] std::uint32_t selected_database() const override {
     return script_invocation_.keyspace.selected_database();
+  }
+  [[nodiscard]] DatabaseSelection database_selection() const {
+    return {selected_database(), script_invocation_.database_count};
   }
   [[nodiscard]] bool is_within_memory_limit() const {
     return script_invocation_.keyspace.written_bytes() <= per_command_budget_.max_memory_bytes;
@@ -532,7 +541,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
         is_publish_call
             ? std::string(validate_script_publish(args, is_read_only_, user_permissions_))
             : validate_script_command(command, args, is_read_only_, user_permissions_,
-                                      read_call_.scope);
+                                      read_call_.scope, database_selection());
     if (!error_text.empty()) {
       writer.error(error_text);
       return true;
@@ -576,7 +585,7 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
     return extra_steps_for_introspection(known_commands_, args);
   }
   [[nodiscard]] std::optional<bool> is_command_allowed(Args args) const override {
-    return is_permitted_by_acl(known_commands_, args, user_permissions_);
+    return is_permitted_by_acl(known_commands_, args, user_permissions_, database_selection());
   }
   // Returns why the script was stopped: kAbsent if it tried to write, or else the result of the
   // read that failed. Returns kFound if the script was not stopped.
@@ -586,6 +595,10 @@ class ReadPathScriptHost final : public BudgetedScriptHost<const OrderedMap> {
 
  private:
   [[nodiscard]] std::uint32_t selected_database() const override { return selected_database_; }
+  // A log entry has at least the standard databases, and both ways to run a script must agree.
+  [[nodiscard]] DatabaseSelection database_selection() const {
+    return {selected_database_, std::max(read_call_.database_count, kStandardDatabaseCount)};
+  }
   // Records why the script must stop, and returns false.
   [[nodiscard]] bool stop_script(Lookup reason) {
     stop_reason_ = reason;

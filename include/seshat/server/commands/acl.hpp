@@ -4,8 +4,8 @@
 //   ACL SETUSER, DELUSER ──> build_user_change_args() ──> RequestExecutor ──> Raft log entry
 //   other subcommands    ──> answered from this node's copy of the users
 //
-// Replies and errors are those of Redis 7.4. Users belong to the whole cluster (kv/users.hpp).
-// ACL LOG covers only the clients of this node.
+// Replies and errors are those of Redis 7.4, or of Valkey 9.1 for a user with rules about databases.
+// Users belong to the whole cluster (kv/users.hpp). ACL LOG covers only the clients of this node.
 //
 // Threads: the event loop.
 #ifndef SESHAT_SERVER_COMMANDS_ACL_HPP
@@ -85,6 +85,20 @@ inline std::string build_user_change_args(Args args, const Users& users, Command
   return {};
 }
 
+// Returns whether a result of build_user_change_args() has rules about databases. Release 1.2
+// refuses these rules, so replicas of different releases would end up with different users.
+inline bool has_database_rules(std::span<const std::string> log_entry_args) {
+  return log_entry_args[0] == "set" &&
+         std::ranges::any_of(log_entry_args.subspan(2), acl::mentions_databases);
+}
+
+inline constexpr std::string_view kDatabaseRulesTooNewError =
+    "ERR rules about databases need the cluster version 2.0: upgrade all nodes, and check that "
+    "none has cluster.auto_upgrade = false";
+inline constexpr std::string_view kScriptRulesTooNewError =
+    "ERR scripts of a user with rules about databases need the cluster version 2.0: upgrade all "
+    "nodes, and check that none has cluster.auto_upgrade = false";
+
 // ---- Users --------------------------------------------------------------------------------------
 
 namespace detail {
@@ -93,13 +107,15 @@ inline void write_bulk_strings(std::span<const std::string> texts, resp::Writer&
   for (const std::string& text : texts) reply.bulk(text);
 }
 
-// Writes the fields "commands", "keys" and "channels" of an ACL selector, for ACL GETUSER.
-inline void write_selector_fields(const acl::Selector& selector, resp::Writer& reply) {
+// Writes the fields "commands", "keys" and "channels" of an ACL selector, for ACL GETUSER. Also
+// writes "databases" if `shows_databases` is set.
+inline void write_selector_fields(const acl::Selector& selector, bool shows_databases,
+                                  resp::Writer& reply) {
   std::vector<std::string> key_rules;
   std::vector<std::string> channel_rules;
   std::vector<std::string> command_rules;
   for (const std::string& rule : acl::rules_of(selector)) {
-    if (rule == "resetchannels") continue;
+    if (rule == "resetchannels" || acl::mentions_databases(rule)) continue;
     const char rule_prefix = rule[0];
     (rule_prefix == '&'                         ? channel_rules
      : rule_prefix == '+' || rule_prefix == '-' ? command_rules
@@ -109,6 +125,9 @@ inline void write_selector_fields(const acl::Selector& selector, resp::Writer& r
   reply.field("commands", join_strings(command_rules, " "));
   reply.field("keys", join_strings(key_rules, " "));
   reply.field("channels", join_strings(channel_rules, " "));
+  if (!shows_databases) return;
+  const std::string database_rule = acl::database_rule_of(selector);
+  reply.field("databases", database_rule == "resetdbs" ? std::string() : database_rule);
 }
 
 }  // namespace detail
@@ -119,19 +138,20 @@ inline void get_user(const LocalCall& call) {
   if (account == nullptr) return reply.null();
   const acl::User& user = account->user;
   const std::vector<std::string> flags = acl::flags_of(user);
-  reply.map(6);
+  const bool shows_databases = acl::has_database_limits(user.selectors);
+  reply.map(shows_databases ? 7 : 6);
   reply.bulk("flags");
   reply.set(flags.size());
   detail::write_bulk_strings(flags, reply);
   reply.bulk("passwords");
   reply.array(user.password_hashes.size());
   detail::write_bulk_strings(user.password_hashes, reply);
-  detail::write_selector_fields(user.selectors[0], reply);
+  detail::write_selector_fields(user.selectors[0], shows_databases, reply);
   reply.bulk("selectors");
   reply.array(user.selectors.size() - 1);
   for (std::size_t i = 1; i < user.selectors.size(); ++i) {
-    reply.map(3);
-    detail::write_selector_fields(user.selectors[i], reply);
+    reply.map(shows_databases ? 4 : 3);
+    detail::write_selector_fields(user.selectors[i], shows_databases, reply);
   }
 }
 
@@ -251,7 +271,7 @@ inline void list_categories_or_commands(const LocalCall& call) {
   for (const std::string_view name : names) reply.bulk(name);
 }
 
-// Implements ACL DRYRUN user command [arg ...].
+// Implements ACL DRYRUN user command [arg ...]. The command is checked in the caller's database.
 inline void dry_run(const LocalCall& call) {
   const Args args = call.args;
   resp::Writer reply = call.reply();
@@ -267,12 +287,17 @@ inline void dry_run(const LocalCall& call) {
   }
   if (!has_valid_arity(*command, command_args.size()))
     return reply.error(wrong_arity_error(command->name));
+  const DatabaseSelection selection{call.session.database, call.session.database_count};
   const AclCheckResult check_result =
-      account->permissions ? account->permissions->check(*command, command_args) : AclCheckResult{};
+      account->permissions ? account->permissions->check(*command, command_args, selection)
+                           : AclCheckResult{};
   const std::string message_prefix = "User " + std::string(args[2]) + " has no permissions to ";
   switch (check_result.denial_reason) {
     case DenialReason::kNone:
       return reply.simple_string("OK");
+    case DenialReason::kDatabase:
+      return reply.bulk(message_prefix + "access database " +
+                        std::string(command_args[check_result.argument_index]));
     case DenialReason::kCommand:
       return reply.bulk(message_prefix + "run the '" + std::string(command->name) + "' command");
     case DenialReason::kKey:
@@ -288,6 +313,7 @@ inline void dry_run(const LocalCall& call) {
 
 // Returns the reason that ACL LOG shows for a denial.
 inline std::string_view denial_reason_name(DenialReason denial_reason) {
+  if (denial_reason == DenialReason::kDatabase) return "database";
   if (denial_reason == DenialReason::kCommand) return "command";
   return denial_reason == DenialReason::kKey ? "key" : "channel";
 }
@@ -297,9 +323,8 @@ inline std::string_view denial_reason_name(DenialReason denial_reason) {
 inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
                                   const AclCheckResult& check_result, const Command& command,
                                   Args args, std::string_view context = {}) {
-  const std::string_view denied_object = check_result.denial_reason == DenialReason::kCommand
-                                             ? command.name
-                                             : args[check_result.argument_index];
+  const std::string_view denied_object =
+      check_result.argument_index == 0 ? command.name : args[check_result.argument_index];
   connection_commands::add_denial_to_acl_log(server, session,
                                              denial_reason_name(check_result.denial_reason),
                                              denied_object, session.user, context);
@@ -322,6 +347,8 @@ inline std::string format_noperm_error(const Session& session, const AclCheckRes
   if (check_result.denial_reason == DenialReason::kCommand)
     return "NOPERM User " + session.user + " has no permissions to run the '" +
            std::string(command_name) + "' command";
+  if (check_result.denial_reason == DenialReason::kDatabase)
+    return "NOPERM No permissions to access database";
   return std::string("NOPERM No permissions to access a ") +
          (check_result.denial_reason == DenialReason::kKey ? "key" : "channel");
 }

@@ -110,6 +110,7 @@ inline void append_stats_section(const ServerControl& server, std::uint64_t expi
   append_field(out, "acl_access_denied_cmd", acl_log.denial_count("command"));
   append_field(out, "acl_access_denied_key", acl_log.denial_count("key"));
   append_field(out, "acl_access_denied_channel", acl_log.denial_count("channel"));
+  append_field(out, "acl_access_denied_db", acl_log.denial_count("database"));
   append_field(out, "keyspace_hits", stats.keyspace_hits);
   append_field(out, "keyspace_misses", stats.keyspace_misses);
   append_field(out, "cross_slot_commands", stats.cross_slot_commands);

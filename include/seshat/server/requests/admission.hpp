@@ -199,12 +199,21 @@ class AdmissionControl {
         access_control_.users.is_from_acl_file(session_.user))
       return false;
     const bool is_login = command.name == "auth" || (command.name == "hello" && args.size() > 2);
-    return is_login || !session_.permissions->check(command, args).is_allowed();
+    return is_login || !check_acl(command, args).is_allowed();
+  }
+  // Checks a request in the database in which it will run. A queued SELECT has not run yet.
+  [[nodiscard]] AclCheckResult check_acl(const Command& command, Args args) const {
+    return requests_.check_acl(
+        command, args, session_.transaction.selected_database().value_or(session_.database));
   }
   // Returns whether the user may run the command. If not, writes the error to refusal_reply_.
   [[nodiscard]] bool authorize_or_write_error(const Command& command, Args args) {
-    const AclCheckResult acl_result = session_.permissions->check(command, args);
-    if (acl_result.is_allowed()) return true;
+    const AclCheckResult acl_result = check_acl(command, args);
+    if (acl_result.is_allowed()) {
+      if (!requests_.are_acl_rules_too_new_for(command)) return true;
+      resp::Writer(refusal_reply_, session_.protocol).error(acl_commands::kScriptRulesTooNewError);
+      return false;
+    }
     if (access_control_.users.is_awaiting_cluster_users() &&
         !access_control_.users.is_from_acl_file(session_.user)) {
       resp::Writer(refusal_reply_, session_.protocol).error(acl_not_loaded_error());

@@ -368,6 +368,9 @@ class RequestExecutor {
     const std::string error_text =
         acl_commands::build_user_change_args(args, users, all_commands(), user_change_args);
     if (!error_text.empty()) return requests_.reply_error(error_text);
+    if (requests_.host.store().cluster_version() < ClusterVersion::k2_0 &&
+        acl_commands::has_database_rules(user_change_args))
+      return requests_.reply_error(acl_commands::kDatabaseRulesTooNewError);
     Operation operation;
     operation.type = OperationType::kChangeAclUsers;
     operation.arguments.assign(user_change_args.begin(), user_change_args.end());

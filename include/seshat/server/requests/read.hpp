@@ -477,6 +477,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
                                                          call_report != nullptr);
     call.call_recorder = call_recorder.get();
     call.permissions = acl_rules != nullptr ? *acl_rules : requests_.acl_rules_text();
+    call.database_count = host.limits().database_count;
     call.scope = route.scope;
     call.max_memory_bytes = host.limits().max_memory_bytes;
   }
@@ -767,6 +768,7 @@ inline void ReadRequest::read_view(const ShardView& view, DiskRead& read) {
   call.is_blocking_retry = has_ever_blocked();
   call.key_access_times = read.access_times;
   call.permissions = acl_rules;
+  call.database_count = read.limits.database_count;
   call.scope = route.scope;
   call.max_memory_bytes = read.limits.max_memory_bytes;
   call.max_steps = command->is_write() ? Operation::kDefaultMaxSteps : max_steps(read.limits);

@@ -167,7 +167,8 @@ class TransactionRequest final : public ReplicatedRequest {
     // Check the permission again, in case it was revoked while EXEC was in flight. Otherwise the
     // client would keep a forbidden subscription.
     if (queued_command.has_flag(kSubscribes) && session.permissions) {
-      const AclCheckResult acl_result = session.permissions->check(queued_command, arguments);
+      const AclCheckResult acl_result =
+          requests.check_acl(queued_command, arguments, session.database);
       if (!acl_result.is_allowed()) {
         return writer().error(
             acl_commands::format_noperm_error(session, acl_result, queued_command.name));
@@ -218,6 +219,10 @@ class TransactionExecutor {
       return requests_.reply_error(error_text);
     }
     transaction.queue_command(command, args);
+    if (command.has_flag(kSelectsDatabase)) {
+      const auto database = connection_commands::parse_select_argument(requests_.session, args[1]);
+      if (database) transaction.record_select(*database);
+    }
     requests_.add_complete_reply([&](std::string& out) { out += "+QUEUED\r\n"; });
   }
   // Executes EXEC. Requires that TransactionQueue::has_work_for_exec() is true.
@@ -331,9 +336,15 @@ class TransactionExecutor {
   [[nodiscard]] std::string find_permission_error(const TransactionQueue& transaction) const {
     const Session& session = requests_.session;
     if (!session.permissions) return {};
+    std::uint32_t database = session.database;
     for (const auto& [command, queued_args] : transaction.commands()) {
       const std::vector<std::string_view> args(queued_args.begin(), queued_args.end());
-      const AclCheckResult acl_result = session.permissions->check(*command, args);
+      if (requests_.are_acl_rules_too_new_for(*command))
+        return "EXECABORT Transaction discarded because of: " +
+               std::string(acl_commands::kScriptRulesTooNewError);
+      const AclCheckResult acl_result = requests_.check_acl(*command, args, database);
+      if (command->has_flag(kSelectsDatabase))
+        database = connection_commands::parse_select_argument(session, args[1]).value_or(database);
       if (acl_result.is_allowed()) continue;
       acl_commands::add_denial_to_acl_log(requests_.host.control(), session, acl_result, *command,
                                           args, "multi");

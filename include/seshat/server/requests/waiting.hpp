@@ -101,8 +101,7 @@ class BlockingRequest final : public BaseRequest, private BlockedRequest {
     // The user may have lost permissions since the last attempt.
     const std::vector<std::string_view> arg_views(args.begin(), args.end());
     const Session& session = requests.session;
-    const AclCheckResult acl_result =
-        session.permissions ? session.permissions->check(*command, arg_views) : AclCheckResult{};
+    const AclCheckResult acl_result = requests.check_acl(*command, arg_views, route.database);
     if (acl_result.is_allowed()) return this->restart();
     acl_commands::add_denial_to_acl_log(requests.host.control(), session, acl_result, *command,
                                         arg_views, "toplevel");
