@@ -269,6 +269,20 @@ class Permissions {
     return std::ranges::any_of(selectors_, &CompiledSelector::allows_everything);
   }
   [[nodiscard]] bool has_database_limits() const { return has_database_limits_; }
+  // Returns whether MONITOR may show the requests of `database`. One selector must allow both.
+  [[nodiscard]] bool may_monitor(std::uint32_t database) const {
+    static constexpr Command kMonitor{.name = "monitor"};
+    return may_observe(database, kMonitor, std::array{kMonitor.name});
+  }
+  // Returns whether a subscription to a channel or pattern may get the keyspace notifications of
+  // `database`. One selector must allow both the subscription and the database.
+  [[nodiscard]] bool may_get_notifications(std::uint32_t database, std::string_view subscribed_name,
+                                           bool is_pattern) const {
+    static constexpr Command kSubscribe{.name = "subscribe", .group = "pubsub"};
+    static constexpr Command kPatternSubscribe{.name = "psubscribe", .group = "pubsub"};
+    const Command& command = is_pattern ? kPatternSubscribe : kSubscribe;
+    return may_observe(database, command, std::array{command.name, subscribed_name});
+  }
   // Returns the selectors as ACL rules, one selector per line.
   [[nodiscard]] const std::string& rules_text() const { return rules_text_; }
   // Parses the result of rules_text(). Returns nullopt if `text` is malformed.
@@ -293,6 +307,12 @@ class Permissions {
     if (!has_database_limits_) return check_selectors(command, args, nullptr, glob);
     const DatabaseAccess access = database_access_of(command, args, selection);
     return check_selectors(command, args, &access, glob);
+  }
+  // Returns whether one selector allows both `database` and the request that reports about it.
+  [[nodiscard]] bool may_observe(std::uint32_t database, const Command& command, Args args) const {
+    GlobMatcher glob(kMaxGlobSteps);
+    const DatabaseAccess access{.databases = {DatabaseAccess::Database{database, 0}}};
+    return check_selectors(command, args, &access, glob).is_allowed();
   }
   // Checks the request against each selector. If `access` is null, databases are not checked.
   [[nodiscard]] AclCheckResult check_selectors(const Command& command, Args args,

@@ -727,7 +727,7 @@ inline std::size_t Clients::send_to_subscribers(const PublishedMessage& message,
     if (found == clients_.end() || found->second->connection.is_closing()) continue;
     Connection& connection = found->second->connection;
     const Session& session = connection.session();
-    if (!session.is_in_audience_of(message)) continue;
+    if (!session.is_in_audience_of(message, pattern)) continue;
     const resp::Protocol protocol = session.protocol;
     SharedText& encoded_message = encoded_messages[protocol == resp::Protocol::kResp3 ? 1 : 0];
     if (!encoded_message)

@@ -212,8 +212,16 @@ class Connection {
   }
   // Records that the client has shut down its sending side or has disconnected.
   void on_input_eof() { in_flight_requests_.on_end_of_input(); }
-  // Sends MONITOR output, after all pending replies.
+  // Sends MONITOR output, after all pending replies. Leaves out the databases that the user may not see.
   void send_monitor_output(std::string_view lines) {
+    std::string allowed_lines;
+    if (session_.has_database_limits()) {
+      allowed_lines = MonitorFeed::filter_lines(lines, [this](std::uint32_t database) {
+        return session_.permissions->may_monitor(database);
+      });
+      if (allowed_lines.empty()) return;
+      lines = allowed_lines;
+    }
     in_flight_requests_.add_complete_reply([&](std::string& out) { out += lines; });
   }
   // Sends a Pub/Sub or invalidation message. A message caused by the client's own command is sent

@@ -114,8 +114,21 @@ struct Session {
   [[nodiscard]] bool lacks_cluster_command(const Command& command) const {
     return is_standalone() && command.name.starts_with("cluster");
   }
-  // Returns whether the client gets `message` if it has subscribed to it.
-  [[nodiscard]] bool is_in_audience_of(const PublishedMessage& message) const {
+  [[nodiscard]] bool has_database_limits() const {
+    return permissions != nullptr && permissions->has_database_limits();
+  }
+  // Returns whether the client gets `message` if it has subscribed to it. `pattern` is the pattern that
+  // matched, or null if the client has subscribed to the channel itself.
+  [[nodiscard]] bool is_in_audience_of(const PublishedMessage& message,
+                                       const std::string* pattern) const {
+    if (has_database_limits()) {
+      const std::optional<std::uint32_t> notified_database = message.notified_database();
+      const std::string_view name =
+          pattern != nullptr ? std::string_view(*pattern) : message.channel;
+      if (notified_database &&
+          !permissions->may_get_notifications(*notified_database, name, pattern != nullptr))
+        return false;
+    }
     return message.tls_filter.value_or(port.uses_tls) == port.uses_tls &&
            (wants_forwarding || !message.skips_cluster_clients);
   }

@@ -598,8 +598,7 @@ class InFlightRequests {
   // Returns whether the client's ACL rules can't be sent with `command`, because nodes of release
   // 1.2 could not parse them. Only users of client.acl_file can have such rules.
   [[nodiscard]] bool are_acl_rules_too_new_for(const Command& command) const {
-    return command.has_flag(kScripting) && session.permissions != nullptr &&
-           session.permissions->has_database_limits() &&
+    return command.has_flag(kScripting) && session.has_database_limits() &&
            host.store().cluster_version() < ClusterVersion::k2_0;
   }
   // Returns the client's ACL permissions as text. A script carries this text in its log entry.

@@ -15,6 +15,7 @@
 
 #include <algorithm>
 #include <array>
+#include <charconv>
 #include <cstddef>
 #include <cstdint>
 #include <cstring>
@@ -201,6 +202,20 @@ class MonitorFeed {
                          " more requests)\"\r\n";
     }
     return std::exchange(buffered_lines_, std::string());
+  }
+  // Returns those `lines` of take_lines() for which is_visible(database) is true, and the line that
+  // counts dropped requests. Arguments are quoted, so they can't contain the end of a line.
+  template <class IsVisible>
+  [[nodiscard]] static std::string filter_lines(std::string_view lines, IsVisible is_visible) {
+    std::string visible_lines;
+    for (const std::string_view line : split(lines, "\n")) {
+      const std::string_view origin = line.substr(line.find('[') + 1);  // "0 127.0.0.1:50000] ..."
+      std::uint32_t database = 0;
+      std::from_chars(origin.data(), origin.data() + origin.size(), database);
+      const bool counts_dropped_lines = origin.starts_with("0 127.0.0.1:0] \"... (");
+      if (counts_dropped_lines || is_visible(database)) visible_lines.append(line).append("\n");
+    }
+    return visible_lines;
   }
 
  private:

@@ -56,6 +56,16 @@ struct PublishedMessage {
   [[nodiscard]] SubscriptionKind subscription_kind() const {
     return is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel;
   }
+  // Returns the database that a keyspace notification is about, or nullopt for other messages. It
+  // is read from the channel's name, because other nodes forward nothing else.
+  [[nodiscard]] std::optional<std::uint32_t> notified_database() const {
+    if (is_sharded || !(channel.starts_with("__keyspace@") || channel.starts_with("__keyevent@")))
+      return std::nullopt;
+    const std::string_view rest = channel.substr(channel.find('@') + 1);
+    const auto number = resp::parse_integer(rest.substr(0, rest.find("__:")));
+    if (!number || !std::in_range<std::uint32_t>(*number)) return std::nullopt;
+    return static_cast<std::uint32_t>(*number);
+  }
 };
 
 // Encodes a message for a subscriber: an array in RESP2, a push in RESP3. `pattern` is the pattern

@@ -613,4 +613,31 @@ TEST_CASE("a user with databases can't send scripts while the cluster's version 
 }
 #endif
 
+TEST_CASE("MONITOR shows a user only the databases in which it may run MONITOR", "[acl]") {
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass +@all db=1 (+ping)\r\nAUTH u x\r\nMONITOR");
+  const std::string own = "+1.000000 [1 lua] \"get\" \"own\"\r\n";
+  const std::string dropped = "+1.000000 [0 127.0.0.1:0] \"... (7 more requests)\"\r\n";
+  client.connection.send_monitor_output("+1.000000 [0 127.0.0.1:0] \"get\" \"[1 \"\r\n" + own +
+                                        "+1.000000 [11 [::1]:5] \"get\" \"k\"\r\n" + dropped);
+  std::string output;
+  client.connection.take_output(output);
+  CHECK(output == own + dropped);
+}
+
+TEST_CASE("a user gets only the keyspace notifications of its databases", "[acl]") {
+  Node node;
+  Client client(node);
+  client.ask("ACL SETUSER u on nopass &* +@all db=1 (&news +@pubsub)\r\nAUTH u x");
+  const std::string pattern = "*";
+  const std::string* const matched_pattern = GENERATE(true, false) ? &pattern : nullptr;
+  const auto gets = [&](std::string_view channel) {
+    return client.connection.session().is_in_audience_of({channel, "text"}, matched_pattern);
+  };
+  CHECK((gets("__keyspace@1__:k") && gets("__keyevent@1__:set") && gets("other")));
+  CHECK_FALSE(gets("__keyspace@0__:__keyspace@1__:k"));
+  CHECK_FALSE(gets("__keyevent@11__:set"));
+}
+
 }  // namespace seshat::acl_commands_test
