@@ -138,6 +138,14 @@ def test_random(run, options, kind):
     check_restore(ports[1])
 
 
+@BOTH_PROTOCOLS
+def test_rules_about_databases_as_in_valkey(run, protocol):
+    differences = script.read_differences("differences_valkey.txt")
+    done = script.compare_script([run.redis("valkey-9.1"), run.seshat()], protocol, differences, script.read_script("acl_databases.txt"))
+    claim(not done.wrong and done.lines > 0, f"{done.agreed} of {done.lines} lines agree, {done.documented} differ as documented", done.wrong)
+    assert all(one.used for one in differences), "each documented difference must cover a line"
+
+
 def test_the_comparison_finds_planted_differences(run):
     servers = run.servers
     servers.append(redis_server(run.place("redis")))
