@@ -94,6 +94,50 @@ bool visit_subtree(PageRows& rows, std::uint64_t page_number, std::uint64_t firs
   return true;
 }
 
+[[nodiscard]] inline std::uint64_t element_bytes(const Entry& entry) {
+  return entry.key_size_bytes + entry.value_size_bytes;
+}
+
+// Reads the leaf with the element at `rank` into `page`, and makes `rank` relative to that leaf.
+// Returns false on failure.
+inline bool read_leaf_at(PageRows& rows, std::uint64_t page_number, std::uint64_t& rank,
+                         std::string& bytes, Page& page) {
+  for (std::size_t depth = 0; depth < kMaxLevels; ++depth) {
+    if (!read_and_decode(rows, page_number, bytes, page)) return false;
+    if (page.is_leaf()) return rank < page.entries.size() || rows.fail();
+    for (const Entry& child : page.entries) {
+      page_number = child.page_number;
+      if (rank < child.count) break;
+      rank -= child.count;
+    }
+  }
+  return rows.fail();
+}
+
+// Returns the size of the keys and values of `count` elements, from `first_rank` on. Reads at most
+// about 1,000 leaves, and extrapolates from them if the range has more.
+[[nodiscard]] inline std::uint64_t measure_bytes(PageRows& rows, std::uint64_t root_page_number,
+                                                 std::uint64_t first_rank, std::uint64_t count) {
+  constexpr std::uint64_t kSampledLeafCount = 512;
+  std::string bytes;
+  Page leaf;
+  std::uint64_t total_bytes = 0;
+  for (std::uint64_t done_count = 0; done_count < count;) {
+    std::uint64_t rank = first_rank + done_count;
+    if (!read_leaf_at(rows, root_page_number, rank, bytes, leaf)) break;
+    const std::uint64_t sampled_count =
+        std::min<std::uint64_t>(leaf.entries.size() - rank, count - done_count);
+    std::uint64_t sampled_bytes = 0;
+    for (std::uint64_t i = 0; i < sampled_count; ++i)
+      sampled_bytes += element_bytes(leaf.entries[rank + i]);
+    const std::uint64_t covered_count =
+        std::clamp(count / kSampledLeafCount, sampled_count, count - done_count);
+    total_bytes += sampled_bytes * covered_count / sampled_count;
+    done_count += covered_count;
+  }
+  return total_bytes;
+}
+
 }  // namespace seshat::collections
 
 #endif  // SESHAT_COLLECTIONS_TRAVERSAL_HPP

@@ -72,9 +72,6 @@ class Tree {
   // can't be read.
   template <class Visit>
   bool visit(std::uint64_t first_rank, std::uint64_t count, Direction direction, Visit visit);
-  // Returns the size of the keys and values in a range. Reads at most about 1,000 leaves, and
-  // extrapolates from them if the range has more.
-  [[nodiscard]] std::uint64_t measure_bytes(std::uint64_t first_rank, std::uint64_t count);
 
   // Inserts an element, or replaces its value. Returns true if the element is new.
   bool put(std::string_view key, std::string_view value);
@@ -150,9 +147,6 @@ class Tree {
 
   [[nodiscard]] Entry make_leaf_entry(std::string_view key, std::string_view value,
                                       std::uint64_t overflow_page_number);
-  [[nodiscard]] static std::uint64_t element_bytes(const Entry& entry) {
-    return entry.key_size_bytes + entry.value_size_bytes;
-  }
   void subtract_element_bytes(std::uint64_t bytes) {
     if (root_.element_bytes) *root_.element_bytes -= std::min(*root_.element_bytes, bytes);
   }
@@ -380,26 +374,6 @@ bool Tree::visit(std::uint64_t first_rank, std::uint64_t count, Direction direct
   count = std::min(count, root_.count - first_rank);
   (void)visit_subtree(page_rows_, root_.page_number, first_rank, count, direction, visit, 0);
   return !page_rows_.failed();
-}
-
-inline std::uint64_t Tree::measure_bytes(std::uint64_t first_rank, std::uint64_t count) {
-  constexpr std::uint64_t kSampledLeafCount = 512;
-  const std::uint64_t end_rank = first_rank + count;
-  std::uint64_t total_bytes = 0;
-  for (std::uint64_t rank = first_rank;
-       rank < end_rank && descend_to_rank(rank) && has_found_element_;) {
-    const PathNode& leaf = search_path_.back();
-    const std::uint64_t sampled_count =
-        std::min<std::uint64_t>(leaf.encoded.entry_count() - leaf.entry_index, end_rank - rank);
-    std::uint64_t sampled_bytes = 0;
-    for (std::size_t i = 0; i < sampled_count; ++i)
-      sampled_bytes += element_bytes(leaf.encoded.entry(leaf.entry_index + i));
-    const std::uint64_t covered_count =
-        std::clamp(count / kSampledLeafCount, sampled_count, end_rank - rank);
-    total_bytes += sampled_bytes * covered_count / sampled_count;
-    rank += covered_count;
-  }
-  return total_bytes;
 }
 
 // ---- Changing -----------------------------------------------------------------------------------
@@ -839,7 +813,8 @@ inline void Tree::erase_range(std::uint64_t first_rank, std::uint64_t count) {
     return;
   }
   if (count > root_.count / 2) root_.element_bytes.reset();
-  if (root_.element_bytes) subtract_element_bytes(measure_bytes(first_rank, count));
+  if (root_.element_bytes)
+    subtract_element_bytes(measure_bytes(page_rows_, root_.page_number, first_rank, count));
   if (!erase_in_subtree(root_.page_number, first_rank, count)) return;
   root_.count -= count;
   // Rebalance the pages on both sides of the erased range, which may be nearly empty now.

@@ -174,30 +174,6 @@ inline constexpr std::string_view kAppliedStateRowKey{"\x00", 1};
   return database_0_state;
 }
 
-// Sets the size and the policy of a database's budget. A new budget must count the existing keys.
-inline void set_budget(AppliedState& state, const DatabaseBudget& settings) {
-  const bool is_new = find_by_database(state.rules.budgets, settings.database) == nullptr;
-  DatabaseBudget& budget = find_or_add_by_database(state.rules.budgets, settings.database);
-  budget.max_bytes = settings.max_bytes;
-  budget.policy = settings.policy;
-  if (is_new) budget.restart_count(database_state_of(state, settings.database).key_count == 0);
-}
-
-// Replaces all settings in `state.rules` by those of another shard, or of a backup.
-inline void adopt_rules(AppliedState& state, const DatabaseRules& rules) {
-  std::erase_if(state.rules.budgets, [&](const DatabaseBudget& budget) {
-    return find_by_database(rules.budgets, budget.database) == nullptr;
-  });
-  for (const DatabaseBudget& budget : rules.budgets) set_budget(state, budget);
-  std::vector<EventStream> streams = rules.event_streams;
-  for (EventStream& stream : streams) {
-    const EventStream* old_stream = find_by_database(state.rules.event_streams, stream.database);
-    stream.lost_event_count = old_stream != nullptr ? old_stream->lost_event_count : 0;
-  }
-  state.rules.event_streams = std::move(streams);
-  state.rules.has_chosen_budgets = rules.has_chosen_budgets;
-}
-
 // ---- Operations: what a log entry does to the state machine -------------------------------------
 
 // What a log entry does. The numbers are stored in logs and must never change.

@@ -37,6 +37,7 @@
 #include "seshat/format/row_keys.hpp"
 #include "seshat/kv/applied_reports.hpp"
 #include "seshat/kv/budgets/key_size.hpp"
+#include "seshat/kv/budgets/rules.hpp"
 #include "seshat/kv/called_commands.hpp"
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"

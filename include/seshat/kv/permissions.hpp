@@ -90,7 +90,8 @@ inline constexpr auto kExtraAdminCommands = std::to_array<std::string_view>({"la
   add_if(is_keyspace_command || detail::is_one_of(command, detail::kWholeDatabaseCommands),
          "@keyspace");
   add_if(has_flag(kReadOnly) && allows_read_write_categories, "@read");
-  add_if(has_flag(kWrite) && allows_read_write_categories, "@write");
+  // A right to write keys must not include their budgets.
+  add_if(has_flag(kWrite) && !has_flag(kAdmin) && allows_read_write_categories, "@write");
   add_if(group == "set" || is_sort, "@set");
   add_if(group == "sorted-set" || is_sort, "@sortedset");
   add_if(group == "list" || is_sort, "@list");

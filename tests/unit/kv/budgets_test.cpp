@@ -347,6 +347,12 @@ TEST_CASE("neither a quota nor eviction touches the event stream", "[budgets]") 
   CHECK(node.ask("XLEN events") == ":" + std::to_string(1 + node.budget().evicted_key_count));
 }
 
+TEST_CASE("the right to write keys does not include their budgets", "[budgets]") {
+  const auto permissions = Permissions::from_rules_text("~* +@write", kv::commands());
+  const std::vector<std::string_view> args = {"seshat.budget", "set", "1", "16kb", "allkeys-lru"};
+  CHECK(permissions->check(*kv::find(args), args, {}).denial_reason == DenialReason::kCommand);
+}
+
 TEST_CASE("wrong budgets and streams are refused with advice", "[budgets]") {
   Node node;
   node.ok("SET text 1");

@@ -49,8 +49,6 @@ struct Victims {
   bool has_seen_all_keys = false;
 };
 
-namespace victims_detail {
-
 // With fewer candidates, even the oldest could be a busy key.
 inline constexpr std::size_t kMinCandidateCount = 160;
 // These bound the memory and the time of one round.
@@ -74,8 +72,6 @@ inline void keep_oldest(std::vector<Victim>& keys, const DatabaseBudget& budget)
   keys.resize(count);
 }
 
-}  // namespace victims_detail
-
 // Runs one round for `database`, from `position` on. `now_ms` is the time of the shard's leader.
 // Returns nullopt if `rows` can't be read.
 [[nodiscard]] inline std::optional<Victims> choose_victims(const OrderedMap& rows,
@@ -83,7 +79,6 @@ inline void keep_oldest(std::vector<Victim>& keys, const DatabaseBudget& budget)
                                                            std::uint64_t position,
                                                            const KeyAccessTimes& access_times,
                                                            std::uint64_t now_ms) {
-  using namespace victims_detail;
   std::string row;
   AppliedState state;
   if (read_applied_state(rows, row, state) != Lookup::kFound) return std::nullopt;

@@ -67,7 +67,7 @@ inline std::uint64_t data_bytes(const StoredValue& value) {
   if (!header) return true;
   collections::PageRows pages(rows, header->id);
   header->root.element_bytes =
-      collections::Tree(pages, header->root).measure_bytes(0, header->root.count);
+      collections::measure_bytes(pages, header->root.page_number, 0, header->root.count);
   value.data = header_buffer = encode_tree_header(
       *header, value.type == ValueType::kSortedSet ? ElementOrder::kScore : ElementOrder::kKey);
   return !pages.failed();
