@@ -16,6 +16,7 @@
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <span>
 #include <string>
 
 #include "seshat/cluster/replica/apply_pauses.hpp"
@@ -213,6 +214,11 @@ class ReplicatedStore {
   // log's memory, or when too many forwarded writes wait for the leader. Further writes then stay
   // in the input buffers of their connections until the pause ends.
   [[nodiscard]] virtual bool pause_if_backlog_full(GroupId group) = 0;
+  // The same for one write, if the writers of its database are ahead of the eviction.
+  [[nodiscard]] virtual bool pause_for_eviction(GroupId /*group*/, std::uint32_t /*database*/,
+                                                std::span<const std::string_view> /*args*/) {
+    return false;
+  }
   // Sends an administrative request to the node that can execute it. `done` is called exactly once,
   // on the event loop, perhaps before this function returns.
   virtual void send_admin_request(AdminRequest request, std::function<void(CallReply)> done) = 0;

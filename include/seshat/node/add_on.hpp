@@ -57,6 +57,13 @@ class NodeAddOn : public AddOnPart {
     return false;
   }
   virtual void on_peer_down(NodeId /*peer*/) {}
+  // Returns whether a client's write must wait, until try_end_write_pause() returns true. These two
+  // are called only in a cluster that has had budgets or event streams.
+  [[nodiscard]] virtual bool pause_write(GroupId /*shard*/, std::uint32_t /*database*/,
+                                         std::size_t /*size_bytes*/) {
+    return false;
+  }
+  [[nodiscard]] virtual bool try_end_write_pause() { return false; }
 };
 using NodeAddOns = std::vector<std::unique_ptr<NodeAddOn>>;
 

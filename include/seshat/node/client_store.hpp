@@ -144,6 +144,10 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
     bool has_pause_ended = std::erase_if(write_paused_groups_, can_forward_more_writes) != 0;
     for (const auto& shard : environment_.groups.shards())
       has_pause_ended = shard->try_end_write_pause() || has_pause_ended;
+    if (!environment_.groups[kFirstDataGroup].rules().is_default()) {
+      for (const auto& add_on : environment_.add_ons)
+        has_pause_ended = add_on->try_end_write_pause() || has_pause_ended;
+    }
     return pending_elections_.take_leader_wait_ended_flag() || has_pause_ended;
   }
   // Calls the waiter once this node has applied all writes acknowledged before the call. Unlike
@@ -403,6 +407,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
       return shard.pause_writes_if_log_full();
     write_paused_groups_.insert(group);
     return true;
+  }
+  [[nodiscard]] bool pause_for_eviction(GroupId group, std::uint32_t database,
+                                        std::span<const std::string_view> args) override {
+    return !environment_.groups[kFirstDataGroup].rules().is_default() &&
+           std::ranges::any_of(environment_.add_ons, [&](const auto& add_on) {
+             return add_on->pause_write(group, database,
+                                        TransactionQueue::command_size_bytes(args));
+           });
   }
 
  private:

@@ -57,6 +57,7 @@ sql:
 
 # Further settings of seshat.toml.example, such as `log.format: json`. They override those of the chart.
 # On the command line, write --set 'settings.log\.format=json'.
+# `cluster.budgets: "1=2gb:allkeys-lru"` makes database 1 of a new cluster a cache.
 settings: {}
 
 # A node uses half of the memory limit, unless `settings` has storage.memory_mb.

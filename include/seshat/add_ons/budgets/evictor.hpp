@@ -23,6 +23,7 @@
 
 #include "seshat/add_ons/budgets/settings.hpp"
 #include "seshat/add_ons/budgets/victims.hpp"
+#include "seshat/add_ons/budgets/write_pacer.hpp"
 #include "seshat/node/add_on.hpp"
 #include "seshat/node/client_store.hpp"
 
@@ -34,16 +35,19 @@ class Evictor final : public NodeAddOn {
 
   void tick() override {
     const DatabaseRules rules = first_shard().rules().latest();
-    record_reads_of_caches(rules);
     apply_initial_budgets(rules);
     if (rules.budgets.empty()) return;
-    share_reads();
     for (Shard* shard : node_.groups.shards()) start_rounds(*shard);
   }
   // A tick would be too late: writers can fill a small budget many times in a second.
   void on_iteration_end() override {
     if (first_shard().rules().is_default()) return;
-    if (access_times().is_recording()) share_reads();
+    if (node_.clock.now_ms() >= refreshed_at_ms_ + KeyAccessTimes::kResolutionMs) {
+      refreshed_at_ms_ = node_.clock.now_ms();
+      access_times().set_current_time(refreshed_at_ms_);
+      find_caches();
+      share_reads();
+    }
     for (Shard* shard : node_.groups.shards()) {
       if (shard->rules().needs_leader()) start_rounds(*shard);
     }
@@ -55,6 +59,11 @@ class Evictor final : public NodeAddOn {
       access_times().record_hash(
           static_cast<std::uint32_t>(read_big_endian(hashes.substr(0, kHashBytes))));
   }
+  [[nodiscard]] bool pause_write(GroupId shard, std::uint32_t database,
+                                 std::size_t size_bytes) override {
+    return is_cache(database) && write_pacer_.pause_write(shard, database, size_bytes);
+  }
+  [[nodiscard]] bool try_end_write_pause() override { return write_pacer_.try_end_pause(); }
   void on_stop() override { is_stopping_ = true; }
 
  private:
@@ -74,21 +83,19 @@ class Evictor final : public NodeAddOn {
   [[nodiscard]] Shard& first_shard() const { return node_.groups[kFirstDataGroup]; }
   [[nodiscard]] KeyAccessTimes& access_times() const { return first_shard().key_access_times(); }
   [[nodiscard]] const RoutingTable& routing() const { return node_.local_member.routing(); }
+  [[nodiscard]] bool is_cache(std::uint32_t database) const {
+    return known_rules_.policy_of(database) != EvictionPolicy::kNoEviction;
+  }
 
   // ---- Reads
-  void record_reads_of_caches(const DatabaseRules& rules) {
-    for (const DatabaseBudget& budget : std::exchange(known_budgets_, rules.budgets)) {
-      if (rules.policy_of(budget.database) == EvictionPolicy::kNoEviction)
-        access_times().set_evicting(budget.database, false);
+  void find_caches() {
+    const DatabaseRules old_rules = std::exchange(known_rules_, first_shard().rules().latest());
+    for (const DatabaseRules* rules : {&old_rules, &std::as_const(known_rules_)}) {
+      for (const DatabaseBudget& budget : rules->budgets)
+        access_times().set_evicting(budget.database, is_cache(budget.database));
     }
-    for (const DatabaseBudget& budget : rules.budgets)
-      access_times().set_evicting(budget.database, budget.policy != EvictionPolicy::kNoEviction);
   }
   void share_reads() {
-    const std::uint64_t now_ms = node_.clock.now_ms();
-    if (now_ms < shared_at_ms_ + KeyAccessTimes::kResolutionMs) return;
-    shared_at_ms_ = now_ms;
-    access_times().set_current_time(now_ms);
     std::string bytes;
     for (const std::uint32_t hash : access_times().take_unshared_hashes())
       append_big_endian(bytes, hash, kHashBytes);
@@ -217,8 +224,9 @@ class Evictor final : public NodeAddOn {
   const NodeParts node_;
   CallbackWaiters waiters_;
   std::map<std::pair<GroupId, std::uint32_t>, Rounds> rounds_;  // by shard and database
-  std::vector<DatabaseBudget> known_budgets_;
-  std::uint64_t shared_at_ms_ = 0;
+  WritePacer write_pacer_{node_};
+  DatabaseRules known_rules_;  // as of `refreshed_at_ms_`
+  std::uint64_t refreshed_at_ms_ = 0;
   bool is_initializing_ = false;
   bool has_compared_setting_ = false;
   bool is_stopping_ = false;

@@ -151,7 +151,8 @@ class AdmissionControl {
   [[nodiscard]] bool must_wait_for_raft_group(const Command& command, Args args,
                                               bool may_write) const {
     const auto must_wait_for_group = [&](const Route& route) {
-      return (may_write && store_.pause_if_backlog_full(route.group)) ||
+      return (may_write && (store_.pause_if_backlog_full(route.group) ||
+                            store_.pause_for_eviction(route.group, session_.database, args))) ||
              (access_control_.should_wait_for_leader &&
               store_.should_wait_for_election(route.group) && must_wait_for_leader(command, route));
     };

@@ -1,7 +1,10 @@
 """Budgets, quotas and event streams in real clusters (docs/budgets.md)."""
 
+import re
+import shlex
 import subprocess
 import urllib.request
+from pathlib import Path
 
 from backups import done, refused, seshat
 from nodes import HOST, Node, await_writer
@@ -86,3 +89,13 @@ def test_a_wrong_budget_in_the_settings_is_explained(folder):
     node = Node(1, folder, "--cluster.budgets=1=2:allkeys-lru")
     result = subprocess.run(node.command, capture_output=True, text=True, check=False, timeout=30)
     assert result.returncode != 0 and "cluster.budgets" in result.stderr and "write it as 500mb or 2gb" in result.stderr
+
+
+def test_the_recipe_works_as_shown(start_cluster):
+    port = start_cluster(1).nodes[1].port
+    page = (Path(__file__).parents[2] / "docs/recipes/cache-and-queue.md").read_text()
+    steps = re.findall(r"^\$ redis-cli (.*)\n((?:[^$`].*\n)+)", page, re.MULTILINE)
+    for words, shown in steps:
+        printed = subprocess.check_output(["redis-cli", "--no-raw", "-p", str(port), *shlex.split(words)], text=True)
+        assert re.sub(r"\d{13}", "TIME", printed) == re.sub(r"\d{13}", "TIME", shown), words
+    assert len(steps) == 8

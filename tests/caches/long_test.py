@@ -4,13 +4,12 @@ import collections
 import concurrent.futures
 import contextlib
 import random
-import shutil
-import subprocess
 import time
 
 import pytest
 from nodes import Process, ask
 from ports import free_port
+from programs import need_from_conda
 from waiting import eventually
 
 from .conftest import Database
@@ -22,8 +21,8 @@ BYTES_PER_KEY = 40 + 10 + len(VALUE)  # see docs/budgets.md
 
 class Redis(Process):
     def __init__(self, folder):
-        self.port = free_port()
-        super().__init__(["redis-server", "--port", self.port, "--bind", "127.0.0.1", "--save", "", "--dir", folder], folder / "redis.log")
+        self.port, program = free_port(), need_from_conda("redis-server=7.4", "redis-server")
+        super().__init__([program, "--port", self.port, "--bind", "127.0.0.1", "--save", "", "--dir", folder], folder / "redis.log")
 
 
 def fill(database, room):
@@ -46,7 +45,6 @@ def hit_rate(database, room, requests, seed):
 
 def test_hit_rate_beside_redis(start_cluster, options, folder, cleanup):
     """--count is the number of keys that fit. Large counts use one node, and so have no failover."""
-    assert shutil.which("redis-server"), "run `make deps`"
     room = options.count or 100_000
     phases = [("warming up", 8 * room), ("steady", min(10 * room, 5_000_000)), ("after a failover", room)][: 3 if room < 10**6 else 2]
 
@@ -72,7 +70,7 @@ def test_hit_rate_beside_redis(start_cluster, options, folder, cleanup):
 
 
 @pytest.mark.parametrize("size", [100, 10_000, 60_000])
-def test_writers_do_not_outrun_the_eviction(start_cluster, size):
+def test_writers_do_not_outrun_the_eviction(start_cluster, folder, size):
     budget = 32 << 20
     cluster = start_cluster(3, f"--cluster.budgets=1={budget}:allkeys-lru")
     cache = cluster.database(1, cluster.leader())
@@ -80,12 +78,12 @@ def test_writers_do_not_outrun_the_eviction(start_cluster, size):
     command = ["redis-benchmark", "-q", "-p", cluster.leader().port, "--dbnum", 1, "-t", "set", "-r", 10**9, "-d", size, "-c", 50,
                "-P", 16, "-n", 10 * budget // (size + 56)]  # fmt: skip
     sizes = []
-    with subprocess.Popen([*map(str, command)], stdout=subprocess.PIPE, text=True) as load:
-        while load.poll() is None:
+    with Process(command, folder / "load.log") as load:
+        while load.runs():
             sizes.append(int(cache.info("memory")["budget_db1"].split("used_bytes=")[1].split(",")[0]))
             time.sleep(0.01)
-        print(f"\n{load.stdout.read().splitlines()[-2:]}: the largest size was {max(sizes) / budget:.2f} budgets")
-    assert load.returncode == 0 and max(sizes) <= 1.2 * budget
+    print(f"\n{load.log.read_text().strip().splitlines()[-1]}: the largest size was {max(sizes) / budget:.2f} budgets")
+    assert load.process.returncode == 0 and max(sizes) <= 1.2 * budget
 
 
 def read_events(cluster, seen, until):
