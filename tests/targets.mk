@@ -85,7 +85,7 @@ IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)
 .PHONY: $(SUITE_TESTS) app-packages
 slow-test: LONG := 1
-apps-test: MARKS = -m long --ignore=tests/apps/$(if $(IS_LONG),apps,large)_test.py
+apps-test: MARKS = -m long $(patsubst %,--ignore=tests/apps/%_test.py,$(if $(IS_LONG),apps,large budgets))
 $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))

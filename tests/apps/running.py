@@ -1,5 +1,6 @@
 """Runs one application against the servers of targets.py."""
 
+import contextlib
 import glob
 import os
 import re
@@ -15,17 +16,23 @@ LANGUAGES = {".py": ["/usr/bin/python3", "-B"], ".js": ["node"], ".rb": ["ruby"]
 
 def run_application(name, directory, server, databases=(0, 1), jobs=0, on_step=None):
     """`jobs`: runs the large form with so many jobs. `on_step` gets the name of each step when it begins."""
-    wait_limit_s = 60 + jobs // 50
+    (script,) = glob.glob(os.path.join(HERE, "large" if jobs else "", f"{name}.*"))
+    progress = run_script(script, directory, server, databases, 60 + jobs // 50, on_step, APP_JOBS=str(jobs))
+    assert progress.leader_was_killed, f"{name} did not ask for another leader"
+
+
+def run_script(script, directory, server, databases, wait_limit_s=60, on_step=None, **variables):
+    """Fails unless the script reports that it is done. Returns its Progress. `variables` are added to its environment."""
+    name, extension = os.path.splitext(os.path.basename(script))
     environment = dict(
         os.environ, APP_NODES=" ".join(server.addresses), APP_SENTINELS=" ".join(server.sentinels),
         APP_DATABASES=" ".join(map(str, databases)), APP_DIRECTORY=str(directory), NODE_PATH=os.path.join(MODULES, "node_modules"),
         PYTHONPATH=os.path.join(HERE, "support"), PYTHONDONTWRITEBYTECODE="1", PYTHONWARNINGS="ignore",
-        APP_JOBS=str(jobs), APP_LIMIT_S=str(wait_limit_s),
+        APP_LIMIT_S=str(wait_limit_s), **variables,
     )
-    (script,) = glob.glob(os.path.join(HERE, "large" if jobs else "", f"{name}.*"))
     log, progress = directory / "application.log", Progress(on_step or (lambda step: print(f"{name}: {step}")))
     with open(log, "wb") as errors:  # in a session of its own, so that its workers end with it
-        process = subprocess.Popen([*LANGUAGES[os.path.splitext(script)[1]], script], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+        process = subprocess.Popen([*LANGUAGES[extension], script], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                    stderr=errors, text=True, cwd=directory, env=environment, start_new_session=True)  # fmt: skip
     timer = threading.Timer(4 * wait_limit_s, end_session, [process])
     timer.start()
@@ -36,7 +43,7 @@ def run_application(name, directory, server, databases=(0, 1), jobs=0, on_step=N
         end_session(process)
         process.wait()
     assert progress.end == "done", f"{name}: {progress.step}: {progress.end}{last_refusal(log, progress.end)}"
-    assert progress.leader_was_killed, f"{name} did not ask for another leader"
+    return progress
 
 
 class Progress:
@@ -55,8 +62,8 @@ class Progress:
             elif word == "kill":
                 server.kill_leader()
                 self.leader_was_killed = True
-                process.stdin.write("killed\n")
-                process.stdin.flush()
+                with contextlib.suppress(BrokenPipeError):  # it has failed, and its next line says why
+                    os.write(process.stdin.fileno(), b"killed\n")
             elif word in ("done", "failed"):
                 self.end = text or word
                 return

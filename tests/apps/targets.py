@@ -9,9 +9,11 @@ import concurrent.futures
 import os
 import re
 import threading
+import time
 
 import waiting
-from nodes import HOST, Node, Process, ask, founders
+from limits import small_disk
+from nodes import HOST, Node, Process, ask, await_writer, founders
 from ports import free_port
 from resp import plain
 
@@ -94,6 +96,9 @@ class Seshat(Servers):
 
     def _start(self, binary, count, *flags):
         nodes = founders(count, self._directory, "--applications", *flags, program=binary)
+        self._start_nodes(nodes)
+
+    def _start_nodes(self, nodes):
         self._nodes = {node.port: self._run(node) for node in nodes}
         self._leader = eventually(self._find_leader, "the nodes do not agree who leads")
         ports = sorted(self._nodes, key=lambda port: port == self._leader)
@@ -116,6 +121,25 @@ class Seshat(Servers):
         # Applications rely on the others. On a busy machine another one may have been elected since the start.
         if len(self._nodes) == 1 or leader != self._leader:
             self._nodes[leader].start()
+
+
+class SmallDisks(Seshat):
+    """Three nodes with a file system each. A leader that is killed is started again when another node has taken over."""
+
+    def _start(self, binary, cleanup, disk_mb, *flags):
+        self.nodes = founders(3, self._directory, "--applications", *flags, program=binary)
+        self.outages = []  # the port, the time of the kill, and the time at which the node took writes again
+        for node in self.nodes:
+            cleanup.enter_context(small_disk(node.data, disk_mb))
+        self._start_nodes(self.nodes)
+
+    def kill_leader(self):
+        leader = self._nodes[eventually(self._find_leader, "the nodes do not agree who leads")]
+        killed_at = time.time()
+        leader.kill()
+        await_writer([node for node in self.nodes if node is not leader])
+        await_writer([leader.start()])
+        self.outages.append((leader.port, killed_at, time.time()))
 
 
 class ManyShards(Seshat):

@@ -14,7 +14,8 @@ const addresses = (text) => text.split(' ').map((address) => {
 });
 
 const db = Number(process.env.APP_DATABASES.split(' ')[0]);
-const nodes = addresses(process.env.APP_NODES).map((each) => ({ ...each, db })); // the leader is the last one
+const login = process.env.APP_USER && { username: process.env.APP_USER, password: process.env.APP_PASSWORD };
+const nodes = addresses(process.env.APP_NODES).map((each) => ({ ...each, db, ...login })); // the leader is the last one
 const sentinels = addresses(process.env.APP_SENTINELS);
 
 // Numbers wrap around if there are fewer nodes. Of three nodes, only the last one is killed.

@@ -12,6 +12,7 @@ module App
   NODES = addresses("APP_NODES") # the leader is the last one
   SENTINELS = addresses("APP_SENTINELS")
   DATABASE = ENV.fetch("APP_DATABASES").split.first.to_i
+  LOGIN = ENV.key?("APP_USER") ? "#{ENV['APP_USER']}:#{ENV.fetch('APP_PASSWORD')}@" : ""
   RECORD = File.join(ENV.fetch("APP_DIRECTORY"), "record")
   RELEASED = File.join(ENV.fetch("APP_DIRECTORY"), "released")
 
@@ -20,7 +21,7 @@ module App
   # Numbers wrap around if there are fewer nodes. Of three nodes, only the last one is killed.
   def url(number)
     node = NODES[number % NODES.size]
-    "redis://#{node[:host]}:#{node[:port]}/#{DATABASE}"
+    "redis://#{LOGIN}#{node[:host]}:#{node[:port]}/#{DATABASE}"
   end
 
   def step(claim)

@@ -49,3 +49,17 @@ class Letter
     App.record("done", number)
   end
 end
+
+# For budgets/sidekiq-quota.rb. Every tenth job fails once.
+class ShakyLetter
+  include Sidekiq::Worker
+  sidekiq_retry_in { 1 }
+
+  def perform(number, _text)
+    if (number % 10).zero? && !App.jobs("tried").include?(number)
+      App.record("tried", number)
+      raise RuntimeError, "try again", []
+    end
+    App.record("done", number)
+  end
+end
