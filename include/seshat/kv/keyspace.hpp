@@ -213,9 +213,12 @@ class Keyspace {
   [[nodiscard]] bool is_quota_reached() {
     const DatabaseBudget* budget = database_budget();
     return budget != nullptr && !ignores_quotas_ &&
-           budget->unevictable_bytes() / (may_use_quota_reserve_ ? 2 : 1) > budget->limit_bytes();
+           budget->unevictable_bytes() >
+               budget->limit_bytes() + budget->limit_bytes() / 100 * quota_reserve_percent_;
   }
-  void allow_quota_reserve() { may_use_quota_reserve_ = true; }
+  void allow_quota_reserve(unsigned percent = 100) {
+    quota_reserve_percent_ = std::max(quota_reserve_percent_, percent);
+  }
   // For writes that were promised earlier, and must not fail now.
   void ignore_quotas() { ignores_quotas_ = true; }
   // Stores the size of a large collection in its header, and returns the size of the key. Clients
@@ -494,7 +497,7 @@ class Keyspace {
   std::optional<Outcome::Limit> exceeded_limit_;
   bool is_import_batch_ = false;
   bool skips_next_stream_wakeup_ = false;
-  bool may_use_quota_reserve_ = false;
+  unsigned quota_reserve_percent_ = 0;  // by how much this entry may exceed a quota
   bool ignores_quotas_ = false;
   ScriptCompileTracker script_compile_tracker_;
 };

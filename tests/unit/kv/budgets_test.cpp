@@ -243,7 +243,7 @@ TEST_CASE("volatile-lru evicts only keys with a time to live, and then refuses w
   node.evict();
   CHECK(node.budget().size.bytes == node.budget().size.persistent_bytes);
   CHECK(node.ask("DBSIZE") == ":16");
-  CHECK(is_quota_error(node.ask("SET a 1 EX 10")));
+  CHECK(is_quota_error(node.ask("SET a " + std::string(100, 'v') + " EX 10")));
 }
 
 TEST_CASE("a full quota refuses what adds data, and nothing of it stays", "[budgets]") {
@@ -283,6 +283,24 @@ TEST_CASE("workers can finish their jobs in a full database, up to twice its quo
     reply = node.ask("EXEC");
   }
   CHECK(finished_count == 17);
+}
+
+TEST_CASE("locks can be taken in a full database, up to a fifth above its quota", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 0 16kb noeviction");
+  node.fill("k", 16);
+  node.ok("MULTI");
+  node.ok("SET stalled-check 1 PX 30000");
+  node.ok("SADD stalled 7");
+  CHECK(node.ask("EXEC").starts_with("*2"));
+  int lock_count = 0;
+  while (node.ask("SET lock" + std::to_string(lock_count) + " token NX EX 30") == "+OK")
+    REQUIRE(++lock_count < 100);
+  CHECK(lock_count > 10);
+  node.ok("MULTI");  // the rest of the reserve is left for workers
+  node.ok("DEL stalled");
+  node.ok("RPUSH results r");
+  CHECK(node.ask("EXEC").starts_with("*2"));
 }
 
 TEST_CASE("SWAPDB gives no keys another policy, and takes no stream from its readers",

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/kv/budgets/quota.hpp - which writes a full database still accepts.
 //
-// Workers must be able to empty a full queue. For that, they move jobs between lists, renew their
-// locks and raise counters. Redis counts these commands as adding data (kDenyOom).
+// Workers must be able to empty a full queue. For that, they move jobs between lists, take and renew
+// locks, and raise counters. Redis counts these commands as adding data (kDenyOom).
 //
 // Threads: the thread that applies entries.
 #ifndef SESHAT_KV_BUDGETS_QUOTA_HPP
@@ -13,9 +13,19 @@
 #include <span>
 #include <string_view>
 
+#include "seshat/kv/command.hpp"
 #include "seshat/kv/keyspace.hpp"
 
 namespace seshat {
+
+// Returns whether SET stores a short value with a time to live.
+[[nodiscard]] inline bool is_taking_lock(std::span<const std::string_view> set_args) {
+  constexpr std::size_t kMaxLockValueBytes = 64;
+  return set_args[2].size() <= kMaxLockValueBytes &&
+         std::ranges::any_of(set_args.subspan(3), [](std::string_view option) {
+           return equals_ignoring_case(option, "ex") || equals_ignoring_case(option, "px");
+         });
+}
 
 // Returns whether a command with the flag kDenyOom must fail, after Keyspace::is_quota_reached().
 [[nodiscard]] inline bool is_refused_by_quota(Keyspace& keyspace, std::string_view name,
@@ -24,6 +34,13 @@ namespace seshat {
     return std::ranges::find(names, name) != names.end();
   };
   if (is_one_of({"blmove", "brpoplpush", "lmove", "rpoplpush"})) return false;
+  if (name == "set" && is_taking_lock(args)) {
+    // BullMQ's script that takes over a dead worker's jobs begins with a lock. Small cached values
+    // look like locks, so they must not use up the whole reserve.
+    constexpr unsigned kLockReservePercent = 20;
+    keyspace.allow_quota_reserve(kLockReservePercent);
+    if (!keyspace.is_quota_reached()) return false;
+  }
   const bool is_counter = is_one_of({"decr", "decrby", "incr", "incrby"});
   if (!is_counter && !is_one_of({"psetex", "set", "setex"})) return true;
   const StoredValue* old_value = keyspace.get(args[1]);
