@@ -50,6 +50,7 @@ class FakeStore : public ReplicatedStore {
   }
   [[nodiscard]] ChangedUsers take_changed_users() override { return {}; }
   [[nodiscard]] bool has_loaded_acl_users() override { return true; }
+  [[nodiscard]] bool has_current_acl_users() override { return true; }
   [[nodiscard]] virtual const OrderedMap& cached_rows(GroupId group) const = 0;
   [[nodiscard]] virtual const DatabaseStorageNumbers& database_storage_numbers(
       GroupId /*group*/) const {

@@ -173,6 +173,9 @@ class ReplicatedStore {
   // Returns whether this node knows the cluster's ACL users. A new node knows them once it has
   // caught up with the log for the first time. A node with a low disk can miss later changes.
   [[nodiscard]] virtual bool has_loaded_acl_users() = 0;
+  // Returns false from a start, or the loss of the leader, until this node has caught up. Its users
+  // may be out of date in that time. Call it in each iteration of the event loop.
+  [[nodiscard]] virtual bool has_current_acl_users() = 0;
   [[nodiscard]] virtual LiveShard live_shard(GroupId group) = 0;
   // Returns the group's present state, for work that read_from_disk() runs. Call it on that thread.
   [[nodiscard]] virtual ShardView open_view(GroupId group, std::uint32_t database) = 0;

@@ -101,6 +101,16 @@ struct User {
       is_match = constant_time_equals(hash, stored_hash) || is_match;
     return is_match;
   }
+  // Returns whether every login that worked for `earlier` still works.
+  [[nodiscard]] bool accepts_all_logins_of(const User& earlier) const {
+    if (!earlier.is_enabled) return true;
+    if (!is_enabled) return false;
+    if (accepts_any_password) return true;
+    return !earlier.accepts_any_password &&
+           std::ranges::all_of(earlier.password_hashes, [&](const std::string& hash) {
+             return std::ranges::find(password_hashes, hash) != password_hashes.end();
+           });
+  }
 };
 
 inline constexpr std::string_view kUnknownCommandError = "Unknown command or category name in ACL";

@@ -299,11 +299,14 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   // current commit index from the leader, and apply its log up to that index.
   [[nodiscard]] bool has_loaded_acl_users() override {
     if (environment_.disk_guard.lacks_user_changes()) return false;
-    if (knows_all_acl_users_) return true;
-    const raft::Raft& raft = environment_.groups.replica(kFirstDataGroup).raft();
-    if (!acl_catch_up_index_ && raft.is_current()) acl_catch_up_index_ = raft.commit_index();
-    knows_all_acl_users_ = acl_catch_up_index_ && raft.last_applied() >= *acl_catch_up_index_;
+    if (!knows_all_acl_users_) knows_all_acl_users_ = has_current_acl_users();
     return knows_all_acl_users_;
+  }
+  [[nodiscard]] bool has_current_acl_users() override {
+    const raft::Raft& raft = environment_.groups.replica(kFirstDataGroup).raft();
+    if (raft.leader() == NodeId{}) acl_catch_up_index_.reset();
+    if (!acl_catch_up_index_ && raft.is_current()) acl_catch_up_index_ = raft.commit_index();
+    return acl_catch_up_index_ && raft.last_applied() >= *acl_catch_up_index_;
   }
   [[nodiscard]] LiveShard live_shard(GroupId group) override {
     Shard& shard = environment_.groups[group];

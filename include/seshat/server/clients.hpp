@@ -316,6 +316,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   [[nodiscard]] SharedText make_shared_text(std::string text) override;
 
   // Closing connections
+  void close_outdated_logins(const ChangedUsers& changes);
   void lock_out_cluster_users();
   [[nodiscard]] bool exceeds_shutdown_idle_timeout(const Client& client) const {
     return now_ms() >= client.last_io_at_ms + kShutdownIdleTimeoutMs;
@@ -362,6 +363,7 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
 
   // The time at which requests stop waiting for the cluster's ACL users. 0 before the wait begins.
   std::uint64_t acl_users_load_deadline_ms_ = 0;
+  bool are_users_current_ = false;  // the last result of has_current_acl_users()
 
   // Limits from the configuration that can change while the node runs
   std::size_t max_clients_ = 0;
@@ -458,10 +460,13 @@ inline void Clients::apply_config(const Config& config) {
 inline void Clients::on_acl_users_changed() {
   const bool is_awaiting_users = access_control_.users.is_awaiting_cluster_users();
   const bool are_users_loaded = dependencies_.store.has_loaded_acl_users();
+  const bool were_users_current =
+      std::exchange(are_users_current_, dependencies_.store.has_current_acl_users());
   ChangedUsers changed_users = dependencies_.store.take_changed_users();
   if (!changed_users.empty()) {
     if (changed_users.key_event_letters)
       control().on_key_event_setting_applied(*changed_users.key_event_letters);
+    if (!were_users_current && !is_awaiting_users) close_outdated_logins(changed_users);
     access_control_.users.apply_cluster_user_changes(std::move(changed_users), all_commands());
     refresh_permissions();
   }
@@ -481,6 +486,19 @@ inline void Clients::on_acl_users_changed() {
       std::exchange(access_control_.should_wait_for_acl_users,
                     !are_users_loaded && now_ms() < acl_users_load_deadline_ms_);
   if (was_waiting_for_users && !access_control_.should_wait_for_acl_users) resume_paused_clients();
+}
+
+// Closes the connections of users that lost a password while this node was behind. A client may
+// have logged in with it after the cluster had removed it.
+inline void Clients::close_outdated_logins(const ChangedUsers& changes) {
+  for (const ClientPtr& client : connected_clients()) {
+    const std::string& name = client->connection.session().user;
+    const auto changed = changes.users.find(name);
+    const Account* account = access_control_.users.find(name);
+    if (changed != changes.users.end() && changed->second && account != nullptr &&
+        !changed->second->accepts_all_logins_of(account->user))
+      client->connection.close_if_cluster_user();
+  }
 }
 
 // Disconnects and refuses the cluster's users, because their rights may have been revoked.

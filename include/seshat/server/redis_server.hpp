@@ -435,6 +435,7 @@ inline Result<void> RedisServer::start_services() {
   node_->set_remote_read_handler(&clients_->remote_read_handler());
   apply_startup_settings(startup_config_.client, logger_);
   if (Result<void> load_result = load_acl_file_users(); !load_result) return load_result;
+  clients_->on_acl_users_changed();  // takes the stored users
   for (ClientListener& listener : listeners_) {
     if (Result<void> listen_result = listener.start_listening(); !listen_result)
       return listen_result;
