@@ -333,7 +333,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 
 // ---- Writes
 
-// The entry is the client's operation, with the leader's time, version and limit for memory.
+// The entry is the client's operation, with the leader's time, version, add-ons and limit for memory.
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
@@ -343,6 +343,8 @@ inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation o
   if (data && !is_set_or_delete(operation.type)) {
     operation.max_memory_bytes = codec::decode_operation(*data)->max_memory_bytes;
   }
+  if (data && has_scripts(operation.type))
+    operation.add_ons = codec::decode_operation(*data)->add_ons;
   if (data) operation.cluster_version = codec::decode_operation(*data)->cluster_version;
   must(data && *data == codec::encode(operation), "another entry than proposed", name());
   return data;
