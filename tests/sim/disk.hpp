@@ -210,11 +210,11 @@ struct DiskImage {
   }
 };
 
+// Only for comparisons within a run: the result depends on the standard library.
 inline std::uint64_t hash_of(const Records& records) {
   std::uint64_t hash = 0xcbf29ce484222325;
   const auto add = [&hash](std::string_view text) {
-    for (const char c : text) hash = (hash ^ static_cast<unsigned char>(c)) * 0x100000001b3;
-    hash = (hash ^ text.size()) * 0x100000001b3;
+    hash = mix(hash ^ std::hash<std::string_view>()(text));
   };
   for (const auto& [key, value] : records) add(key), add(value);
   return hash;
