@@ -388,10 +388,16 @@ inline bool is_proposable_transaction(const Operation& operation, const Limits& 
     return watched_key.first.size() <= limits.max_key_size_bytes &&
            watched_key.second.database < limits.database_count;
   };
+  // A command for all shards is logged as a transaction, although its client did not use MULTI.
+  const auto is_broadcast = [&](const Command& command) {
+    return is_two_phase_commit_step(operation.type) && transaction->commands.size() == 1 &&
+           command.access_scope == AccessScope::kEverything;
+  };
   const auto is_valid_queued_command = [&](const DecodedTransaction::Command& queued_command) {
     const Command* command = find_valid_command(queued_command.args, limits);
     return command != nullptr && queued_command.database < limits.database_count &&
-           !command->has_flag(kNoMulti) && !command->has_flag(kNotQueuedInMulti) &&
+           (!command->has_flag(kNoMulti) || is_broadcast(*command)) &&
+           !command->has_flag(kNotQueuedInMulti) &&
            is_allowed_in_operation(operation.type, *command);
   };
   return std::ranges::all_of(transaction->watched_keys, is_valid_watch) &&
