@@ -266,6 +266,16 @@ TEST_CASE("a full quota refuses what adds data, and nothing of it stays", "[budg
   CHECK(node.ask("SET a 1") == "+OK");
 }
 
+#ifdef SESHAT_WITH_LUA
+TEST_CASE("a full quota does not refuse a library of functions", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 0 16kb noeviction");
+  node.fill("k", 16);
+  REQUIRE(is_quota_error(node.ask("SET a 1")));
+  node.ok(R"lua(FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)")lua");
+}
+#endif
+
 TEST_CASE("workers can finish their jobs in a full database, up to twice its quota", "[budgets]") {
   Node node;
   node.ok("SESHAT.BUDGET SET 0 16kb noeviction");

@@ -30,6 +30,7 @@ namespace seshat {
 // Returns whether a command with the flag kDenyOom must fail, after Keyspace::is_quota_reached().
 [[nodiscard]] inline bool is_refused_by_quota(Keyspace& keyspace, std::string_view name,
                                               std::span<const std::string_view> args) {
+  if (name.starts_with("function|")) return false;  // libraries belong to no database
   const auto is_one_of = [&](std::initializer_list<std::string_view> names) {
     return std::ranges::find(names, name) != names.end();
   };
