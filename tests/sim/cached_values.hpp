@@ -48,6 +48,20 @@ class CachedValues {
   // By the name of the key: its rows, of all databases.
   using Rows = std::map<std::string, std::map<std::string, std::string>>;
 
+  // Counting a database stores the sizes of its large collections, which no client can see.
+  static std::string without_tree_size(std::string row) {
+    StoredValue value = *codec::decode_stored_value(row);
+    auto header =
+        is_string(value.type) ? std::nullopt : collections::decode_tree_header(value.data);
+    if (!header) return row;
+    header->root.element_bytes.reset();
+    const std::string data = encode_tree_header(*header, collections::element_order_of(value.type));
+    value.data = data;
+    std::string changed_row;
+    codec::encode(value, changed_row);
+    return changed_row;
+  }
+
   // Without the rows of databases that were emptied.
   static Rows rows_of(GroupId shard, const Records& records) {
     const AppliedState state = state_of(shard, records);
@@ -59,7 +73,7 @@ class CachedValues {
       if (!place) break;
       const auto database = state.databases.find_by_storage_number(place->storage_number);
       if (database && !absent.contains(slot_or_database_of(*database, slot_of(place->key))))
-        rows[std::string(place->key)][row->first] = row->second;
+        rows[std::string(place->key)][row->first] = without_tree_size(row->second);
     }
     return rows;
   }

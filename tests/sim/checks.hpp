@@ -39,6 +39,7 @@
 #include "seshat/kv/state_machine.hpp"
 #include "seshat/kv/system_state_machine.hpp"
 #include "seshat/raft.hpp"
+#include "sim/budgets/audit.hpp"
 #include "sim/disk.hpp"
 #include "sim/moves/audit.hpp"
 #include "sim/world.hpp"
@@ -60,6 +61,11 @@ class Checks {
 
   // The administrator may change a single group, so its voters may differ from the record's.
   void allow_direct_changes() { has_direct_changes_ = true; }
+
+  // Turns on the checks of budgets/audit.hpp, which read all keys after each entry.
+  void audit_budgets() { audits_budgets_ = true; }
+  // Returns what keeps the budgets from being settled, or "".
+  [[nodiscard]] std::string unsettled_budgets() const;
 
   // A process starts with this.
   void started(NodeId node, GroupId group, const raft::Raft& raft);
@@ -171,6 +177,7 @@ class Checks {
     std::unique_ptr<StateMachine> machine;
     Records records;
     std::vector<std::uint64_t> states;  // hashes, by index
+    BudgetAudit budgets;
     std::map<NodeId, View> views;
     std::map<NodeId, Term> promised_terms;
     std::map<std::pair<NodeId, Term>, NodeId> votes;
@@ -229,6 +236,7 @@ class Checks {
   NodeId left_to_others_;           // 0: none
   std::vector<NodeId> active_;      // in the last committed record of the members
   bool has_direct_changes_ = false;
+  bool audits_budgets_ = false;
 };
 
 inline bool Checks::same(const raft::Entry& a, const raft::Entry& b) {
@@ -502,6 +510,8 @@ inline void Checks::look_at_commit(Group& group, GroupId id, NodeId node, const 
            });
     }
     apply(group, id, entry);
+    if (id != kSystemGroup && audits_budgets_)
+      group.budgets.look(entry, group.records, world_.counters());
     if (id == kSystemGroup) reconcile_members(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_successor(group.records);
     if (id == kSystemGroup && !has_direct_changes_) check_leaving(group.records);
@@ -644,6 +654,21 @@ inline void Checks::reconcile_members(const Records& system) {
   const Group& source = groups_.at(map_.move->from);
   audit_move(map_.move->keys, source.records, groups_.at(map_.move->to).records,
              source.closed_at_ms);
+  must(source.budgets.settings() == groups_.at(map_.move->to).budgets.settings(), "move",
+       "the target has other budgets or event streams than the source");
+}
+
+inline std::string Checks::unsettled_budgets() const {
+  const RoutingTable routing(map_);
+  const std::string settings = groups_.at(kFirstDataGroup).budgets.settings();
+  for (const GroupId id : routing.shards()) {
+    const BudgetAudit& audit = groups_.at(id).budgets;
+    const std::string problem = audit.settings() != settings
+                                    ? "it has" + audit.settings() + " instead of" + settings
+                                    : audit.unfinished_work(routing.find_group(id)->owned_keys());
+    if (!problem.empty()) return "shard " + std::to_string(id.value) + ": " + problem;
+  }
+  return {};
 }
 
 inline void Checks::state_written(NodeId node, GroupId id, Index applied, std::uint64_t hash) {
@@ -780,7 +805,7 @@ inline void Checks::check_index_of(GroupId id, const Records& records) {
   });
 }
 
-// It has as many elements as it counts, and a sorted set as many members as scores.
+// It has as many elements and bytes as it counts, and a sorted set as many members as scores.
 inline void Checks::check_collection(const Records& records, const StoredValue& value) {
   const RecordMap rows(records);
   collections::Collection collection(rows, value.data, collections::element_order_of(value.type));
@@ -796,6 +821,16 @@ inline void Checks::check_collection(const Records& records, const StoredValue& 
                 std::to_string(collection.size()) + " elements, and has " +
                 std::to_string(elements);
        });
+  auto header = collections::decode_tree_header(value.data);
+  if (!header || !header->root.element_bytes) return;
+  collections::PageRows pages(rows, header->id);
+  std::uint64_t bytes = 0;
+  collections::Tree(pages, header->root)
+      .visit(0, header->root.count, collections::Direction::kForward, [&](const auto& element) {
+        bytes += element.key.size() + element.value.size();
+        return true;
+      });
+  must(header->root.element_bytes == bytes, "wrong size", "a tree has other bytes than it counts");
 }
 
 // ---- Leases

@@ -92,6 +92,8 @@ TEST_CASE("seeds that once found something break no promise", "[sim][found]") {
             "a stuck leader stayed, because its followers had entries of an older term"},
       Found{1000608879934954, "a leader could not leave, because its entries did not arrive"},
       Found{1000494095505186, "a leaving leader waited for a voter that its entries did not reach"},
+      Found{1000000001000021, "leaders refused the forwarded steps of SESHAT.BUDGET SET"},
+      Found{1000000002001460, "the quota of database 0 refused FUNCTION LOAD in all databases"},
       Found{1171, "not recorded; members changed"}, Found{1234, "not recorded; members changed"},
       Found{117996598536, "two leaders sent the same snapshot, and it was finished twice"},
       Found{1278, "the simulator expected a leader to step down after its disk had failed"},

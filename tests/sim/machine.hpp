@@ -117,6 +117,8 @@ inline BootstrapSettings other_settings(const Scenario& scenario, const Machine&
 inline Config node_config(const Scenario& scenario, const BootstrapSettings& founding) {
   Config config;
   config.storage.memory_mb = 4096;  // entries with scripts must not depend on this machine
+  // Each start of a node that evicts clears a table of access times, whose size depends on this.
+  if (scenario.has_budgets()) config.storage.memory_mb = 128;
   config.node.id = founding.id.value;
   config.node.client_addr = "client" + std::to_string(founding.id.value) + ":6379";
   config.node.advertise_client_addr = config.node.client_addr;

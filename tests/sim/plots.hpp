@@ -399,13 +399,44 @@ inline Scenario draw_many_shards(std::uint64_t seed) {
   return scenario;
 }
 
-inline Scenario draw_scenario(std::uint64_t seed) {
-  return seed < kFirstSeedWithShards ? draw_one_shard(seed) : draw_many_shards(seed);
-}
-
 // Whether the run ends with the trial of small_disks.hpp.
 inline bool has_small_disks(const Scenario& scenario) {
   return scenario.seed % 8 == 6 && scenario.plot.empty();
+}
+
+// Budgets begin with this seed, and as far after kFirstSeedWithShards. So the seeds of the tests, the
+// mutants and the docs keep their scenarios.
+inline constexpr std::uint64_t kFirstSeedWithBudgets = 1'000'000;
+
+inline bool should_add_budgets(const Scenario& scenario) {
+  // These remainders spare the large seeds of found_test.cpp that are older than budgets.
+  const bool is_chosen = scenario.seed % 9 == 4 || scenario.seed % 9 == 5;
+  return is_chosen && scenario.seed % kFirstSeedWithShards >= kFirstSeedWithBudgets &&
+         (scenario.plot.empty() || scenario.plot == "moves") && !scenario.hunts_leases &&
+         !has_small_disks(scenario);
+}
+
+// Adds the clients of budgets/load.hpp. Their values are too large for the smallest limits.
+inline void add_budgets(Random random, Scenario& scenario) {
+  scenario.budget_clients = random.between(2, 4);
+  scenario.compaction.piece_size_bytes = 10'000;
+  scenario.move_piece_bytes = std::max<std::size_t>(scenario.move_piece_bytes, 2000);
+  raft::Config& raft = scenario.raft;
+  if (raft.max_log_memory_size_bytes < 60'000) raft.max_log_memory_size_bytes = 60'000;
+  if (raft.max_inflight_size_bytes < 8000) raft.max_inflight_size_bytes = 8000;
+  if (scenario.routing.is_unsharded_cluster() && !scenario.moves_keys) return;
+  if (random.chance(600)) return;
+  // Transactions would lose their keys that expire. A shard with few slots would refuse the bank.
+  scenario.cache_database = 0;
+  scenario.transactors.clear();
+  scenario.families = 0;
+  if (scenario.moves_keys) scenario.queue_clients = 2;
+}
+
+inline Scenario draw_scenario(std::uint64_t seed) {
+  Scenario scenario = seed < kFirstSeedWithShards ? draw_one_shard(seed) : draw_many_shards(seed);
+  if (should_add_budgets(scenario)) add_budgets(Random(seed).fork(0xb0d6e7), scenario);
+  return scenario;
 }
 
 // `kind`: the name of a plot, or of something that other scenarios contain. nullopt: it is neither.
@@ -413,6 +444,8 @@ inline std::optional<bool> is_of_kind(const Scenario& scenario, std::string_view
   if (kind == "shards") return scenario.routing.is_database_sharded(0);
   if (kind == "multi-shard") return scenario.is_multi_shard;
   if (kind == "moves" || kind == "liveness") return scenario.plot == kind;
+  if (kind == "budgets") return scenario.has_budgets();
+  if (kind == "budget-moves") return scenario.has_budgets() && scenario.moves_keys;
   if (kind == "members") return scenario.members_change();
   if (kind == "snapshots") return scenario.compaction.interval_entries > 0;
   if (kind == "small-disks") return has_small_disks(scenario);

@@ -4,8 +4,8 @@
 //                  ^ refused: perhaps to another node │──> heard(null): the outcome is unknown
 //                  └──────────────────────────────────┘
 //
-// queues.hpp, consumer_groups.hpp, tallies.hpp and multi_shard.hpp choose the requests, and check the
-// replies.
+// queues.hpp, consumer_groups.hpp, tallies.hpp, multi_shard.hpp and budgets/load.hpp choose the
+// requests, and check the replies.
 #ifndef SESHAT_TESTS_SIM_RETRYING_CLIENTS_HPP
 #define SESHAT_TESTS_SIM_RETRYING_CLIENTS_HPP
 

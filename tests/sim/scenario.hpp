@@ -167,6 +167,10 @@ struct ClockWeather {
   std::int64_t wall_offset_ms = 0;  // of the time of day
 };
 
+// The databases of budgets/load.hpp. No other client uses them.
+inline constexpr std::uint32_t kCacheDatabase = 4;
+inline constexpr std::uint32_t kQuotaDatabase = 5;
+
 struct Scenario {
   std::uint64_t seed = 0;
   std::string_view plot;  // see plots.hpp; empty: none
@@ -207,6 +211,8 @@ struct Scenario {
   bool moves_keys = false;               // see moves/mover.hpp
   std::optional<Fault> permanent;        // see liveness.hpp
   std::size_t move_piece_bytes = 1000;
+  std::uint64_t budget_clients = 0;               // see budgets/load.hpp
+  std::uint32_t cache_database = kCacheDatabase;  // or 0
   static constexpr std::uint64_t kMostShards = 4;
   // All that the run may have.
 
@@ -223,6 +229,7 @@ struct Scenario {
   std::uint64_t other_settings_permille = 0;  // of starts but the first; see machine.hpp
   std::uint64_t starts_within_us = 50 * kMillisecond;
 
+  [[nodiscard]] bool has_budgets() const { return budget_clients > 0; }
   [[nodiscard]] bool members_change() const { return !changes.empty() || permanent; }
   [[nodiscard]] std::size_t first_change() const {
     std::size_t count = faults.size();
@@ -662,6 +669,10 @@ inline std::string describe(const Scenario& scenario) {
   if (scenario.queue_clients > 0) {
     text += n(scenario.queue_clients) + " clients use " +
             (scenario.is_multi_shard ? "several shards at once\n" : "queues and streams\n");
+  }
+  if (scenario.has_budgets()) {
+    text += n(scenario.budget_clients) + " clients use a quota, and a cache in database " +
+            n(scenario.cache_database) + "\n";
   }
   if (scenario.forwards) text += "followers forward requests to the leader\n";
   if (scenario.lasting) text += "lasting: " + describe(*scenario.lasting) + "\n";

@@ -111,6 +111,26 @@ TEST_CASE("a bank keeps its sum while its accounts move", "[sim]") {
   CHECK(sum.transactions > 0);
 }
 
+TEST_CASE("caches and quotas keep their budgets, also while keys move", "[sim][budgets]") {
+  Counters sum;
+  for (const std::uint64_t first : {std::uint64_t{0}, kFirstSeedWithShards}) {
+    for (std::uint64_t seed = first + kFirstSeedWithBudgets, count = 0; count < 5; ++seed) {
+      if (!draw_scenario(seed).has_budgets()) continue;
+      ++count;
+      const Result result = run(seed, {});
+      INFO("replay: scripts/sim --seed " << seed << " --trace");
+      INFO(result.detail);
+      CHECK(!result.violation);
+      sum.add(result.counters);
+    }
+  }
+  CHECK(sum.undecided == 0);
+  CHECK(sum.evictions > 50);
+  CHECK(sum.quota_refusals > 10);
+  CHECK(sum.stream_events > 50);
+  CHECK(sum.moves > 0);
+}
+
 // 1179: a snapshot of a shard without entries. 2215: a broken snapshot transfer kept a replica.
 // 119217322646: a leader that was elected twice in one tick never sent its snapshot.
 TEST_CASE("seeds with three shards that once failed break no promise", "[sim]") {

@@ -33,6 +33,7 @@
 #include "linearizability/checker.hpp"
 #include "seshat/add_ons/script/script_runs.hpp"
 #include "sim/administrator.hpp"
+#include "sim/budgets/load.hpp"
 #include "sim/checks.hpp"
 #include "sim/clients.hpp"
 #include "sim/cluster.hpp"
@@ -103,8 +104,10 @@ class Simulation final {
         groups_(world_, longest_wait_ms()),
         multi_shard_(world_),
         retrying_(
-            world_, scenario_, scenario_.queue_clients,
+            world_, scenario_, scenario_.queue_clients + scenario_.budget_clients,
             [this](std::size_t client, Random& random) {
+              if (client >= scenario_.queue_clients)
+                return budgets_.draw(client - scenario_.queue_clients, random);
               if (scenario_.moves_keys && client >= 2) return bank_.draw(random);
               if (scenario_.is_multi_shard) return multi_shard_.draw(client, random);
               if (random.chance(200)) return tallies_.draw(random);
@@ -116,6 +119,7 @@ class Simulation final {
             }),
         faults_(world_, scenario_, cluster_, clients_, transactors_, retrying_),
         administrator_(world_, scenario_, checks_, cluster_) {
+    if (scenario_.has_budgets()) checks_.audit_budgets();
     cluster_.packets().save(options.delivers_packet);
     if (options.recording == nullptr) return;
     world_.record(*options.recording, [this] { cluster_.record_states(); });
@@ -156,6 +160,8 @@ class Simulation final {
              std::uint64_t turn);
   void expect_members();
   void expect_end_of_moves();
+  void check_budgets();
+  void expect_settled_budgets();
   void expect_convergence();
   [[nodiscard]] bool converged(GroupId group) const;
   [[nodiscard]] bool minority_may_break() const;
@@ -183,6 +189,7 @@ class Simulation final {
   Faults faults_;
   Administrator administrator_;
   Bank bank_{world_};
+  BudgetLoad budgets_{world_, scenario_};
   Mover mover_{world_, scenario_, cluster_};
   bool is_calm_ = false;
   std::uint64_t probes_ = 0;
@@ -235,7 +242,9 @@ inline void Simulation::play() {
   transactors_.start();
   retrying_.start();
   if (scenario_.moves_keys) mover_.start();
-  if (scenario_.moves_keys && !scenario_.permanent) lose_majorities();
+  // A recovered node must take writes in database 0, which a budget may refuse.
+  if (scenario_.moves_keys && !scenario_.permanent && scenario_.cache_database != 0)
+    lose_majorities();
   world_.run_until(scenario_.faults_end_us, never);
   calm();
   if (scenario_.permanent) begin_permanent_fault();
@@ -256,6 +265,7 @@ inline void Simulation::play() {
   world_.run_until(world_.now_us() + scenario_.client_timeout_us + kSecond,
                    [this] { return clients_.idle() && transactors_.idle() && retrying_.idle(); });
   if (scenario_.members_change()) expect_members();
+  if (scenario_.has_budgets()) check_budgets();
   if (scenario_.lasting && minority_may_break()) {
     expect_voters();
     begin_last(scenario_.decisions(), *scenario_.lasting);
@@ -295,6 +305,8 @@ inline void Simulation::play() {
     bank_.read_all(in_database_0);
     mover_.check(in_database_0);
   }
+  if (scenario_.has_budgets())
+    budgets_.read_all([this](const auto& words) { return ask(words, kQuotaDatabase); });
   check_end();
   if (has_small_disks(scenario_)) SmallDisks(world_, scenario_, cluster_, patience_us()).run();
   if (scenario_.network.bytes_per_ms != 0) try_burst(world_, scenario_, cluster_);
@@ -444,7 +456,8 @@ inline void Simulation::ask_until_answered(
   request.connection = ++probes_;
   request.opens = true;
   request.database = database;
-  if (scenario_.moves_keys || scenario_.is_multi_shard) request.max_transaction_bytes = 1 << 20;
+  if (scenario_.moves_keys || scenario_.is_multi_shard || scenario_.has_budgets())
+    request.max_transaction_bytes = 1 << 20;
   request.bytes = test::bytes_of(words);
   request.replies = 1;
   request.answer = [reply, again](const SessionReply& answer) {
@@ -467,6 +480,7 @@ inline void Simulation::check_end() {
   history.insert(history.end(), transactions.begin(), transactions.end());
   history.insert(history.end(), multi_shard_.history().begin(), multi_shard_.history().end());
   history.insert(history.end(), bank_.history().begin(), bank_.history().end());
+  history.insert(history.end(), budgets_.history().begin(), budgets_.history().end());
   history.insert(history.end(), final_reads_.begin(), final_reads_.end());
   const test::Verdict verdict = checker.check(history);
   if (verdict.gave_up) ++world_.counters().undecided;
@@ -521,6 +535,24 @@ inline void Simulation::expect_end_of_moves() {
                    [this] { return !has_pending_key_moves(checks_.map()); });
   must(!has_pending_key_moves(checks_.map()), "no progress",
        [this] { return "keys are still moving" + cluster_.states(); });
+}
+
+// Without faults, a change of a budget must also succeed, and take effect.
+inline void Simulation::check_budgets() {
+  expect_settled_budgets();
+  const std::uint32_t cache = scenario_.cache_database;
+  (void)ask({"SESHAT.BUDGET", "SET", std::to_string(cache), "16kb", "volatile-lru"}, cache);
+  expect_settled_budgets();
+}
+
+// All shards must have the same settings, and each cache must get within its budget.
+inline void Simulation::expect_settled_budgets() {
+  const std::uint64_t deadline_us = world_.now_us() + patience_us();
+  while (!checks_.unsettled_budgets().empty()) {
+    must(world_.now_us() < deadline_us, "no progress",
+         [this] { return checks_.unsettled_budgets() + cluster_.states(); });
+    world_.run_until(world_.now_us() + 100 * kMillisecond, [] { return false; });
+  }
 }
 
 // Of fewer than three voters none can be spared.

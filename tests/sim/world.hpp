@@ -148,6 +148,9 @@ struct Counters {
   std::uint64_t cancelled_moves = 0;
   std::uint64_t recoveries = 0;          // see lost_majority.hpp
   std::uint64_t refused_recoveries = 0;  // that needed --force
+  std::uint64_t evictions = 0;           // of keys
+  std::uint64_t quota_refusals = 0;
+  std::uint64_t stream_events = 0;  // appended to the event stream of a database
 
   void add(const Counters& other) {
     events += other.events;
@@ -155,6 +158,9 @@ struct Counters {
     cancelled_moves += other.cancelled_moves;
     recoveries += other.recoveries;
     refused_recoveries += other.refused_recoveries;
+    evictions += other.evictions;
+    quota_refusals += other.quota_refusals;
+    stream_events += other.stream_events;
     simulated_us += other.simulated_us;
     faults += other.faults;
     restarts += other.restarts;

@@ -35,8 +35,8 @@ inline constexpr const char* kHelp =
   sim --seeds N --from M [--seconds S]      runs seeds M, M+1, ..., at most N of them (0: no end),
                                             for at most S seconds; ends at the first violation
   sim ... --only KIND                       ... of those seeds only that are of this kind: members,
-                                            snapshots, leases, transactions, queues, shards, or a plot
-                                            of tests/sim/plots.hpp, such as old-disk
+                                            snapshots, leases, transactions, queues, shards, budgets,
+                                            or a plot of tests/sim/plots.hpp, such as old-disk
   sim ... --steps N                         gives up on a history after N steps of the search for an
                                             order of its operations; it is undecided then
 
@@ -166,6 +166,8 @@ inline void print(const Counters& counters, std::uint64_t seeds, double wall_sec
               n(counters.cancelled_moves));
   std::printf("%llu recoveries of one node, %llu with a warning of lost keys\n",
               n(counters.recoveries), n(counters.refused_recoveries));
+  std::printf("%llu keys evicted, %llu writes refused by a quota, %llu events in streams\n",
+              n(counters.evictions), n(counters.quota_refusals), n(counters.stream_events));
 }
 
 inline int report(std::uint64_t seed, const Result& result, const std::string& without) {
@@ -258,8 +260,11 @@ inline int run_many(const Arguments& args) {
   Counters sum;
   std::uint64_t next = args.from.value_or(1);
   const bool needs_shards = args.only == "shards" || args.only == "multi-shard" ||
-                            args.only == "moves" || args.only == "liveness";
+                            args.only == "moves" || args.only == "liveness" ||
+                            args.only == "budget-moves";
   if (needs_shards && next < kFirstSeedWithShards) next += kFirstSeedWithShards;
+  if (args.only.starts_with("budget") && next % kFirstSeedWithShards < kFirstSeedWithBudgets)
+    next += kFirstSeedWithBudgets;
   std::uint64_t seeds = 0;
   int code = 0;
   while (code == 0 && (args.count == 0 || seeds < args.count) &&

@@ -55,6 +55,8 @@ class Mover {
     const Slot slot = slot_of(Bank::key("", random_.next()));
     request.keys =
         random_.chance(750) ? KeySet{{{slot, slot}}} : KeySet{{}, {scenario_.queue_database}};
+    if (scenario_.has_budgets() && random_.chance(300))
+      request.keys = {{}, {random_.chance(700) ? kCacheDatabase : kQuotaDatabase}};
     if (random_.chance(250)) request.action = AdminAction::kReshard;
     if (random_.chance(100)) request.action = AdminAction::kCancelMoves;
     request.shard_count = static_cast<std::uint32_t>(random_.between(1, Scenario::kMostShards));
