@@ -199,6 +199,7 @@ class Outbox {
     std::uint64_t failure_count = 0;
     std::optional<std::uint64_t> failing_since_ms;
     bool is_connected = false;
+    std::uint64_t connection_count = 0;
     bool may_have_batch_in_flight = false;  // a batch of commands may be in flight to a shard
     bool has_ended = false;
     std::shared_ptr<Socket> socket;
@@ -320,10 +321,15 @@ inline Result<void> Outbox::ensure_worker_connected(Lock& lock, Oid database_oid
     session.should_wait_by_xid[call->xid] |= call->should_commit_wait;
   }
   const std::uint64_t failure_count = worker->failure_count;
+  // A failing worker is connected only for moments, which this thread can miss.
+  const auto has_connected = [&, earlier_count = worker->connection_count] {
+    return worker->is_connected ||
+           (!worker->has_ended && worker->connection_count != earlier_count);
+  };
   state_changed_.wait_for(lock, kWorkerWaitTimeout, [&] {
-    return worker->is_connected || worker->has_ended || worker->failure_count != failure_count;
+    return has_connected() || worker->has_ended || worker->failure_count != failure_count;
   });
-  if (worker->is_connected ||
+  if (has_connected() ||
       (call == nullptr && !is_stopping_ && !unscanned_databases_.contains(database_oid)))
     return {};
   return Error{errors_by_database_.contains(database_oid)
@@ -441,6 +447,7 @@ inline Result<void> Outbox::deliver_commands(Lock& lock, Oid database_oid, Worke
                            environment_.database_history_id + "/" + std::to_string(database_oid),
                            [wakeup = worker.wakeup] { wakeup->wake(); }});
   worker.is_connected = true;
+  ++worker.connection_count;
   worker.may_have_batch_in_flight = true;  // until the table shows that there is none
   unscanned_databases_.erase(database_oid);
   state_changed_.notify_all();
