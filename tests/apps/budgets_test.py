@@ -50,6 +50,7 @@ def set_up(server, user, size_bytes, policy):
     assert eventually(lambda: ask(port, "SESHAT.BUDGET", "SET", DATABASES[user], size_bytes, policy) == OK)
     for name, database in DATABASES.items():
         assert ask(port, "ACL", "SETUSER", name, "on", f">{PASSWORD}", "~*", "&*", f"db={database}", "+@all", "-@admin") == OK
+    assert ask(port, "ACL", "SETUSER", "worker", "on", f">{PASSWORD}", "~*", "&*", f"db={DATABASES['queue']}", "+@all", "-@admin", "allow-oom") == OK
     assert ask(port, "ACL", "SETUSER", "default", "db=0") == OK
 
 
@@ -148,6 +149,7 @@ QUOTA_CASES = [
     case("bullmq-quota.js", "dead-worker", trouble="a worker dies"),
     case("sidekiq-quota.rb", "default"),
     case("sidekiq-quota.rb", "retries", trouble="jobs fail once"),
+    case("sidekiq-quota.rb", "always-full", trouble="jobs fail once", stays_full=True),
 ]
 
 

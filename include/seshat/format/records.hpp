@@ -338,6 +338,7 @@ struct Operation {
   std::string_view subscribers = {};
   // The add-ons whose commands its scripts may call (format/add_on_list.hpp).
   std::string_view add_ons = {};
+  bool may_use_quota_reserve = false;  // the client's user has the flag allow-oom
 
   static constexpr std::uint64_t kDefaultMaxSteps = 30'000'000;
 };

@@ -564,6 +564,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_with_carried_reads(const Entr
 
 inline Result<Outcome> KeyValueStateMachine::apply_operation(const EntryContext& context) {
   const auto& [operation, keyspace, options, is_reply_awaited, is_first_in_batch] = context;
+  if (operation.may_use_quota_reserve) keyspace.allow_quota_reserve();
   switch (operation.type) {
     case OperationType::kSet:
       if (operation.arguments.size() != 2) return Error{"SET needs a key and a value"};

@@ -88,6 +88,7 @@ struct User {
 
   bool is_enabled = false;  // the user may log in
   bool accepts_any_password = false;
+  bool may_use_quota_reserve = false;  // the flag allow-oom, for workers (docs/budgets.md)
   // The sanitize-payload flag. It has no effect, because RESTORE checks every payload.
   PayloadSanitization payload_sanitization = PayloadSanitization::kCheck;
   std::vector<std::string> password_hashes;     // SHA-256 hashes, 64 hexadecimal digits each
@@ -405,6 +406,8 @@ inline std::string_view apply_user_rule(User& user, std::string_view rule,
   } else if (rule_is("nopass") || rule_is("resetpass")) {
     user.accepts_any_password = rule_is("nopass");
     user.password_hashes.clear();
+  } else if (rule_is("allow-oom") || rule_is("deny-oom")) {
+    user.may_use_quota_reserve = rule_is("allow-oom");
   } else if (rule_is("sanitize-payload")) {
     user.payload_sanitization = User::PayloadSanitization::kCheck;
   } else if (rule_is("skip-sanitize-payload")) {
@@ -484,6 +487,7 @@ inline std::vector<std::string> rules_of(const Selector& selector, bool shows_al
 [[nodiscard]] inline std::vector<std::string> flags_of(const User& user) {
   std::vector<std::string> flags = {user.is_enabled ? "on" : "off"};
   if (user.accepts_any_password) flags.emplace_back("nopass");
+  if (user.may_use_quota_reserve) flags.emplace_back("allow-oom");
   if (user.payload_sanitization == User::PayloadSanitization::kSkip)
     flags.emplace_back("skip-sanitize-payload");
   if (user.payload_sanitization == User::PayloadSanitization::kCheck)

@@ -85,6 +85,7 @@ struct Session {
   // The Account::id of `user`. It tells this user apart from a later one with the same name.
   std::uint64_t user_id = 0;
   std::shared_ptr<const Permissions> permissions;  // null if the user may do everything
+  bool may_use_quota_reserve = false;              // see acl::User
   bool authenticated = true;                       // the password was right, or none is needed
   bool has_sent_correct_password = false;          // the client has sent a correct password
   bool is_monitor = false;                         // set by MONITOR

@@ -5,7 +5,8 @@ require "sidekiq/api"
 require_relative "../support/sidekiq_jobs"
 
 MAX_JOBS = 50_000 # far more than fit
-JOB = JSON.parse(ENV.fetch("APP_CASE"))["trouble"] == "jobs fail once" ? ShakyLetter : Letter
+CASE = JSON.parse(ENV.fetch("APP_CASE"))
+JOB = CASE["trouble"] == "jobs fail once" ? ShakyLetter : Letter
 
 def add(number)
   JOB.perform_async(number, "x" * 1000)
@@ -13,8 +14,8 @@ def add(number)
 end
 
 # Returns the number of the job that was refused.
-def add_until_refused
-  MAX_JOBS.times do |number|
+def add_until_refused(first = 0)
+  (first...MAX_JOBS).each do |number|
     add(number)
   rescue Redis::CommandError => e
     return number if e.message.match?(/\bOOM /)
@@ -35,7 +36,10 @@ App.main do
   App.equal Sidekiq::Queue.new.size, added
 
   App.step "the workers finish all jobs"
-  spawn("sidekiq", "-r", File.join(__dir__, "../support/sidekiq_jobs.rb"), "-c", "10", in: File::NULL, out: :err)
+  login = CASE["stays_full"] ? { "APP_USER" => "worker" } : {}
+  spawn(login, "sidekiq", "-r", File.join(__dir__, "../support/sidekiq_jobs.rb"), "-c", "10", in: File::NULL, out: :err)
+  # Job 0 fails once, so it is done when Sidekiq has moved it to the retry set and back.
+  added = add_until_refused(added) while CASE["stays_full"] && !App.jobs("done").include?(0)
   await_all_jobs
 
   App.step "new jobs are accepted and finished"

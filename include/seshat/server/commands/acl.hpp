@@ -89,11 +89,15 @@ inline std::string build_user_change_args(Args args, const Users& users, Command
 // refuses these rules, so replicas of different releases would end up with different users.
 inline bool has_database_rules(std::span<const std::string> log_entry_args) {
   return log_entry_args[0] == "set" &&
-         std::ranges::any_of(log_entry_args.subspan(2), acl::mentions_databases);
+         std::ranges::any_of(log_entry_args.subspan(2), [](std::string_view rule) {
+           return acl::mentions_databases(rule) || equals_ignoring_case(rule, "allow-oom") ||
+                  equals_ignoring_case(rule, "deny-oom");
+         });
 }
 
 inline constexpr std::string_view kDatabaseRulesTooNewError =
-    "ERR rules about databases need the cluster version 2.0: upgrade all nodes, and check that "
+    "ERR rules about databases and quotas need the cluster version 2.0: upgrade all nodes, and "
+    "check that "
     "none has cluster.auto_upgrade = false";
 inline constexpr std::string_view kScriptRulesTooNewError =
     "ERR scripts of a user with rules about databases need the cluster version 2.0: upgrade all "

@@ -98,19 +98,24 @@ inline void add_denial_to_acl_log(ServerControl& server, const Session& session,
 
 // ---- Users --------------------------------------------------------------------------------------
 
+inline void take_permissions_of(const Account& account, Session& session) {
+  session.permissions = account.permissions;
+  session.may_use_quota_reserve = account.user.may_use_quota_reserve;
+}
+
 // Switches the session to the default user. Every client has this user until it logs in.
 inline void reset_to_default_user(Session& session, const AccessControl& access) {
   session.authenticated = !access.requires_authentication();
   session.user = kDefaultUserName;
   session.user_id = 0;
-  session.permissions = access.users.default_account().permissions;
+  take_permissions_of(access.users.default_account(), session);
 }
 
 // Gives the client the current permissions of its user. Returns false if the user was deleted.
 inline bool try_refresh_permissions(Session& session, const AccessControl& access) {
   const Account* account = access.users.find(session.user);
   if (account == nullptr || account->id != session.user_id) return false;
-  session.permissions = account->permissions;
+  take_permissions_of(*account, session);
   return true;
 }
 
@@ -143,7 +148,7 @@ inline void log_in_as(Session& session, const AccessControl& access, std::string
       needs_password || (is_same_user && session.has_sent_correct_password);
   session.user = user;
   session.user_id = account.id;
-  session.permissions = account.permissions;
+  take_permissions_of(account, session);
 }
 
 // Returns the error for a failed login. If the node has loaded its users, also records the failure

@@ -72,6 +72,9 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
       operation.must_not_publish =
           access == Access::kWrite && requests.order.follows_script_in_other_shard(*this);
     }
+    operation.may_use_quota_reserve =
+        requests.session.may_use_quota_reserve &&
+        requests.host.store().cluster_version() >= ClusterVersion::k2_0;
     operation.deferred_read_keys = {};
     maybe_save_for_retry(operation);
     std::string deferred_read_keys;
