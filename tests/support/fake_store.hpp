@@ -80,6 +80,9 @@ class FakeStore : public ReplicatedStore {
     return {};
   }
   [[nodiscard]] ClusterVersion cluster_version() const override { return ClusterVersion::kNewest; }
+  [[nodiscard]] bool knows_cluster_version() const override {
+    return cluster_version() != ClusterVersion{};
+  }
   [[nodiscard]] bool all_nodes_have_lua() const override { return true; }
   [[nodiscard]] bool pause_if_backlog_full(GroupId /*group*/) override { return false; }
 };

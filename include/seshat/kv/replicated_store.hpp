@@ -198,6 +198,8 @@ class ReplicatedStore {
                                                             bool is_readonly_client) const = 0;
   // Returns the cluster's version, as far as this node knows it. It never decreases.
   [[nodiscard]] virtual ClusterVersion cluster_version() const = 0;
+  // Returns false on a new node that has not yet heard of any version.
+  [[nodiscard]] virtual bool knows_cluster_version() const = 0;
   // Returns the names of this program's add-ons that not all members have, with spaces between.
   // Their commands must not enter a log.
   [[nodiscard]] virtual std::string_view disabled_add_ons() const { return {}; }

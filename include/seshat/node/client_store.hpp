@@ -361,6 +361,9 @@ class ClientStore final : public ReplicatedStore, public RequestForwarder::Host 
   [[nodiscard]] ClusterVersion cluster_version() const override {
     return environment_.local_member.membership().cluster_version();
   }
+  [[nodiscard]] bool knows_cluster_version() const override {
+    return environment_.local_member.membership().record().has_value();
+  }
   [[nodiscard]] std::string_view disabled_add_ons() const override {
     return environment_.local_member.membership().disabled_add_ons();
   }

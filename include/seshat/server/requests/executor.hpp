@@ -106,7 +106,7 @@ class RequestExecutor {
     session.last_command_name = command.name;
     if (command.min_cluster_version > ClusterVersion::kPrevious &&
         command.min_cluster_version > requests_.host.store().cluster_version())
-      return send_refusal_reply(args, "-" + command_too_new_error(command) + "\r\n");
+      return send_refusal_reply(args, "-" + version_error(command_too_new_error(command)) + "\r\n");
     if (const auto add_ons = requests_.host.store().disabled_add_ons(); !add_ons.empty()) {
       const std::string error_text = disabled_command_error(command, add_ons);
       if (!error_text.empty()) return send_refusal_reply(args, "-" + error_text + "\r\n");
@@ -194,6 +194,13 @@ class RequestExecutor {
   }
 
  private:
+  // Returns `too_new_error`, unless this node has yet to learn the cluster's version.
+  [[nodiscard]] std::string version_error(std::string_view too_new_error) const {
+    return std::string(
+        requests_.host.store().knows_cluster_version()
+            ? too_new_error
+            : "TRYAGAIN this node is starting, and does not know the cluster's version yet");
+  }
   // Shows the request to MONITOR clients. As in Redis, queued commands are shown at EXEC, and admin
   // commands are never shown.
   void feed_monitors(const Command& command, Args args) {
@@ -370,7 +377,7 @@ class RequestExecutor {
     if (!error_text.empty()) return requests_.reply_error(error_text);
     if (requests_.host.store().cluster_version() < ClusterVersion::k2_0 &&
         acl_commands::has_database_rules(user_change_args))
-      return requests_.reply_error(acl_commands::kDatabaseRulesTooNewError);
+      return requests_.reply_error(version_error(acl_commands::kDatabaseRulesTooNewError));
     Operation operation;
     operation.type = OperationType::kChangeAclUsers;
     operation.arguments.assign(user_change_args.begin(), user_change_args.end());
