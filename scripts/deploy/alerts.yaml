@@ -102,6 +102,22 @@ groups:
             Every write waits for an fsync on a majority. Look for other programs that write to this disk, or move
             node.data_dir to a faster one.
 
+      - alert: SeshatQuotaIsFull
+        expr: sum by (job, db) (increase(seshat_quota_refusals_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Database {{ $labels.db }} refuses writes, because its quota is full"
+          description: >-
+            If it holds a queue, check its workers. Otherwise delete keys, or raise the quota with SESHAT.BUDGET SET.
+
+      - alert: SeshatEventsAreLost
+        expr: max by (job, db) (increase(seshat_lost_events_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The event stream of database {{ $labels.db }} drops events that were not acknowledged"
+          description: >-
+            Check its readers with XINFO GROUPS, or make it longer with SESHAT.EVENTS SET.
+
       - alert: SeshatDiskFilling
         expr: seshat_disk_low == 1 or predict_linear(seshat_disk_free_bytes[1h], 4 * 3600) < 0
         for: 5m
