@@ -45,9 +45,10 @@ inline std::string redacted_arguments(std::string_view command_name, Args args) 
 // Logs the request if its command is an audited one. `args` is empty for a call from a script.
 inline void log_if_audited(const ServerControl& server, const Session& session,
                            std::uint32_t database, const Command& command, Args args) {
-  constexpr auto kAuditedCommands =
-      std::to_array<std::string_view>({"flushall", "flushdb", "swapdb", "function|flush",
-                                       "acl|setuser", "acl|deluser", "acl|load", "config|set"});
+  constexpr auto kAuditedCommands = std::to_array<std::string_view>(
+      {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
+       "config|set", "seshat.budget|set", "seshat.budget|del", "seshat.events|set",
+       "seshat.events|del"});
   // The subcommands of the kind kRequest that are not logged.
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
                                                 "read",   "done",  "end", "history"};
