@@ -8,6 +8,7 @@ from pathlib import Path
 
 from backups import done, refused, seshat
 from nodes import HOST, Node, await_writer
+from resp import OK, Connection
 from waiting import eventually
 
 from .conftest import Database
@@ -53,6 +54,7 @@ def test_a_budget_counts_old_keys_and_follows_them_through_moves(start_cluster):
     done(node.seshat("reshard", 3, "--force"))
     assert [each.used() for each in databases] == [size, size]
     for database in databases:
+        database("SESHAT.BUDGET", "DEL", database.number)
         database("SESHAT.BUDGET", "SET", database.number, "2mb", "allkeys-lru")
         database.fill("more", 5000)
         assert eventually(lambda: database.used() <= 2 * MB) and database.used() > 1.4 * MB
@@ -80,9 +82,32 @@ def test_a_backup_keeps_the_rules_and_no_restore_turns_a_queue_into_a_cache(star
     assert restored("SESHAT.EVENTS", "LIST") == [[2, "events", "gx", 1000]]
 
     restored("FLUSHDB")
+    restored("SESHAT.BUDGET", "DEL", 2)
     restored("SESHAT.BUDGET", "SET", 2, "16kb", "allkeys-lru")
     assert "could evict these keys" in refused(seshat("restore", folder / "backup", "--into", f"{HOST}:{node.port}"))
     assert restored("DBSIZE") == 0
+
+
+def test_only_a_user_with_allow_oom_fills_the_reserve_of_a_quota(start_cluster):
+    cluster = start_cluster(3, "--applications")
+    leader = cluster.await_writer()
+    cluster.await_newest_version()
+    port = next(node.port for node in cluster.running() if node is not leader)
+    producer, worker = Connection(port), Connection(port)
+    assert producer.call("SESHAT.BUDGET", "SET", 0, 100_000, "noeviction") == OK
+    assert producer.call("ACL", "SETUSER", "worker", "on", ">w", "~*", "+@all", "allow-oom") == OK
+    assert worker.call("AUTH", "worker", "w") == OK
+
+    def accepted(client, prefix):
+        replies = [client.call("SET", f"{prefix}{i}", "j" * 10_000) for i in range(30)]
+        assert replies[-1][1].startswith(b"OOM")
+        return replies.count(OK)
+
+    assert (accepted(producer, "new"), accepted(worker, "retry")) == (10, 10)
+    assert producer.call("DEL", "retry0", "retry1", "retry2") == (":", 3)
+    assert worker.call("EVAL", "return redis.call('zadd', KEYS[1], 1, 'job')", 1, "dead") == (":", 1)
+    assert producer.call("ACL", "SETUSER", "worker", "deny-oom") == OK
+    assert worker.call("ZADD", "dead", 2, "other")[1].startswith(b"OOM")
 
 
 def test_a_wrong_budget_in_the_settings_is_explained(folder):

@@ -32,7 +32,8 @@ inline constexpr std::array kSettings = {config::define_optional_text<&Settings:
 
 inline void check_settings(config::ConfigValidator& validator) {
   const Config& config = validator.config();
-  const auto budgets = parse_budgets(config.section<Settings>().initial_budgets, kMaxDatabases);
+  const auto budgets = parse_budgets(config.section<Settings>().initial_budgets,
+                                     static_cast<std::uint32_t>(config.client.databases));
   if (!budgets) validator.add_error("cluster.budgets", "", budgets.error().text);
 }
 

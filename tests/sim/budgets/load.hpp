@@ -71,11 +71,12 @@ class BudgetLoad {
     if (dice < 94) return administer({"SESHAT.EVENTS", "DEL", std::to_string(cache_)});
     return administer({"FLUSHDB"});
   }
-  // A node that has just started may not know the cluster's version yet.
+  // A node that has just started may not know the cluster's version yet. A quota stays until DEL.
   [[nodiscard]] Question administer(const Words& words) const {
     const auto heard = [words](const resp::Value* reply) {
       must(reply == nullptr || reply->text == "OK" ||
-               reply->text.find("needs the cluster version") != std::string::npos,
+               reply->text.find("needs the cluster version") != std::string::npos ||
+               reply->text.find("would now lose keys") != std::string::npos,
            "reply", [&] { return "to " + words[0] + ": " + reply->text; });
     };
     return {.words = words, .heard = heard, .database = cache_};

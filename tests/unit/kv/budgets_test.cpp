@@ -313,6 +313,24 @@ TEST_CASE("locks can be taken in a full database, up to a fifth above its quota"
   CHECK(node.ask("EXEC").starts_with("*2"));
 }
 
+TEST_CASE("a node asks for an upgrade only if it knows the cluster's version", "[budgets]") {
+  Node node;
+  node.db.version = ClusterVersion{};
+  CHECK(node.ask("SESHAT.BUDGET SET 0 16kb noeviction").starts_with("-TRYAGAIN"));
+  node.db.version = ClusterVersion::kPrevious;
+  CHECK(node.ask("SESHAT.BUDGET SET 0 16kb noeviction").find("upgrade all") != std::string::npos);
+}
+
+TEST_CASE("likely mistakes of an operator are refused", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 2 1gb noeviction");
+  CHECK(node.ask("SESHAT.BUDGET SET 2 1gb allkeys-lru").find("DEL first") != std::string::npos);
+  CHECK(node.ask("SESHAT.BUDGET SET 1 1.5gb allkeys-lru").find("whole") != std::string::npos);
+  CHECK(node.ask("SESHAT.EVENTS SET 3 x ended 100").starts_with("-ERR after the name"));
+  node.ok("SESHAT.BUDGET DEL 2");
+  node.ok("SESHAT.BUDGET SET 2 1gb allkeys-lru");
+}
+
 TEST_CASE("SWAPDB gives no keys another policy, and takes no stream from its readers",
           "[budgets]") {
   Node node;
@@ -369,6 +387,7 @@ TEST_CASE("neither a quota nor eviction touches the event stream", "[budgets]") 
   node.ok("SESHAT.BUDGET SET 0 16kb noeviction");
   node.fill("k", 16);
   node.ok("EXPIRE k0 1000");
+  node.ok("SESHAT.BUDGET DEL 0");
   node.ok("SESHAT.BUDGET SET 0 16kb allkeys-lru");
   node.fill("new", 50);
   node.evict();

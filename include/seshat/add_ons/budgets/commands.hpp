@@ -37,6 +37,11 @@ inline void set_budget(WriteCall& call) {
   const auto budget = parse_budget(call.args[2], call.args[3], call.args[4], call.database_count);
   if (!budget) return call.reply.error("ERR " + budget.error().text);
   if (call.is_validation_only()) return;
+  const DatabaseBudget* old = find_by_database(call.keyspace->rules().budgets, budget->database);
+  if (old != nullptr && old->policy == EvictionPolicy::kNoEviction && budget->policy != old->policy)
+    return call.reply.error(
+        "ERR this database has a quota, and would now lose keys. If you mean that, run "
+        "SESHAT.BUDGET DEL first");
   call.keyspace->set_budget(*budget);
   call.keyspace->rules().has_chosen_budgets = true;
   call.reply.simple_string("OK");
@@ -164,9 +169,14 @@ inline void set_event_stream(WriteCall& call) {
     return call.reply.error("ERR the name of the stream may have at most 256 bytes");
   const KeyEventClasses classes =
       parse_key_event_classes(call.args[4]).value_or(0) & ~kUnusedClasses;
-  if (classes == 0)
+  // A word such as "ended" consists of valid letters, but is probably the name of the stream.
+  const bool repeats_letter = std::ranges::any_of(call.args[4], [&](char letter) {
+    return call.args[4].find(letter) != call.args[4].rfind(letter);
+  });
+  if (classes == 0 || repeats_letter)
     return call.reply.error(
-        "ERR choose the events with the letters of notify-keyspace-events, such as x for expired "
+        "ERR after the name of the stream, choose the events with the letters of "
+        "notify-keyspace-events, such as x for expired "
         "keys and e for evicted ones");
   const std::int64_t max_length = resp::parse_integer(call.args[5]).value_or(0);
   if (max_length < 1) return call.reply.error("ERR the maximum length must be a positive integer");

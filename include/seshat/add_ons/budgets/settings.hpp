@@ -40,13 +40,14 @@ struct Settings {
   constexpr std::uint64_t kMinBytes = 16'384;
   const Result<std::uint32_t> database = parse_database(database_text, database_count);
   if (!database) return database.error();
-  const std::uint64_t max_bytes = parse_memory_size(size_text).value_or(0);
-  if (max_bytes < kMinBytes)
+  const std::optional<std::uint64_t> max_bytes = parse_memory_size(size_text);
+  if (!max_bytes) return Error{"the size must be a whole number with kb, mb or gb, such as 1500mb"};
+  if (*max_bytes < kMinBytes)
     return Error{"the size must be at least 16kb; write it as 500mb or 2gb"};
   const auto name = std::ranges::find(kEvictionPolicyNames, to_lower(policy_text));
   if (name == kEvictionPolicyNames.end())
     return Error{"the policy must be allkeys-lru, volatile-lru or noeviction"};
-  return DatabaseBudget{*database, max_bytes,
+  return DatabaseBudget{*database, *max_bytes,
                         static_cast<EvictionPolicy>(name - kEvictionPolicyNames.begin())};
 }
 
