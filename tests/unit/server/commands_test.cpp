@@ -144,10 +144,13 @@ TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
     // In Redis, FUNCTION LIST and the like do not count as reading data.
     const bool is_about_functions = command->name.starts_with("function|");
     CHECK(command->has_flag(kWrite) == command->is_write());
-    CHECK(command->has_flag(kReadOnly) == (command->is_read() && !is_about_functions));
+    const bool is_about_rules = command->accesses_keys() && command->has_flag(kAdmin);
+    CHECK(command->has_flag(kReadOnly) ==
+          (command->is_read() && !is_about_functions && !is_about_rules));
     const bool is_about_all = command->kind == CommandKind::kScan || command->name == "dbsize" ||
                               command->name == "swapdb" || command->name.starts_with("flush") ||
-                              command->name.starts_with("script|") || is_about_functions;
+                              command->name.starts_with("script|") || is_about_functions ||
+                              (is_about_rules && command->access_scope != AccessScope::kKeys);
     const bool names_shard_channels = command->keys.key_spec_flags == "not_key";
     const bool touches_keys = command->accesses_keys() || names_shard_channels;
     const bool has_keys = command->keys.first != 0 || command->keys.numkeys_position != 0 ||
