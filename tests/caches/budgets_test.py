@@ -124,3 +124,16 @@ def test_the_recipe_works_as_shown(start_cluster):
         printed = subprocess.check_output(["redis-cli", "--no-raw", "-p", str(port), *shlex.split(words)], text=True)
         assert re.sub(r"\d{13}", "TIME", printed) == re.sub(r"\d{13}", "TIME", shown), words
     assert len(steps) == 8
+
+
+def test_verify_compares_only_keys(start_cluster):
+    """A backup also has records for budgets, and a special one for a string that is mostly zeros."""
+    source, target = (start_cluster(1).database(0) for _ in range(2))
+    for database in source, target:
+        database("SETBIT", "sparse", 400_000, 1)
+    target("SESHAT.BUDGET", "SET", 1, "2000000", "allkeys-lru")
+    target("SESHAT.EVENTS", "SET", 1, "ended", "x", 1000)
+    command = ["import", f"redis://{HOST}:{source.port}", "--verify", "--into", f"{HOST}:{target.port}"]
+    done(seshat(*command))
+    target("SETBIT", "sparse", 7, 1)
+    assert '"sparse" has another value' in refused(seshat(*command))

@@ -12,7 +12,7 @@ class Database:
     """A connection to one database. A call returns plain values, and fails after an error."""
 
     def __init__(self, node, number):
-        self.connection, self.number = Connection(node.port), number
+        self.connection, self.number, self.port = Connection(node.port), number, node.port
         self("SELECT", number)
 
     def __call__(self, *words):

@@ -57,8 +57,7 @@ class KeyspaceComparison {
       if (current_digest_ && (!*has_record || !record.is_continuation()))
         store_digest(*std::exchange(current_digest_, std::nullopt));
       if (!*has_record) return key_count;
-      if (record.type == backup::RecordType::kLibrary || (database && record.database != *database))
-        continue;
+      if (!holds_redis_key(record.type) || (database && record.database != *database)) continue;
       key_count += record.is_first_record_of_key() ? 1 : 0;
       if (source_database_) record.database = *source_database_;
       add_record_to_digest(record);
@@ -124,6 +123,10 @@ class KeyspaceComparison {
   // Adds a record to the digest of its key. The element hashes are summed, so that their order does
   // not matter. Source and target may list the elements in different orders.
   void add_record_to_digest(const backup::Record& record) {
+    if (record.type == backup::RecordType::kSparseString)
+      return add_record_to_digest({record.database, backup::RecordType::kString, record.key,
+                                   backup::SparseString::of(record).all_bytes(),
+                                   record.expires_at_ms});
     const backup::RecordType type = is_hash(record.type) ? backup::RecordType::kHash : record.type;
     const auto add_to_digest = [&](std::string_view bytes, std::uint64_t element_index) {
       if (!current_digest_) current_digest_ = make_empty_digest(record);
