@@ -282,7 +282,7 @@ std::string nanopb_field(const Frame& frame) {
         codec::WireRaftMessage<std::vector<std::string>, std::optional<raft::Configuration>>>
         messages = {};
     std::vector<std::string> remote_reads{}, remote_replies{}, backup_requests{}, backup_replies{},
-        shard_reports{}, sql_reports{}, sql_tunnels{};
+        shard_reports{}, sql_reports{}, sql_tunnels{}, key_accesses{};
   } flat{frame};
   for (const PeerMessage& message : frame.messages) {
     const codec::WireRaftMessageView written = codec::detail::to_wire_message(message);
@@ -299,7 +299,8 @@ std::string nanopb_field(const Frame& frame) {
       {EncodedMessageKind::kBackupReply, &flat.backup_replies},
       {EncodedMessageKind::kShardReport, &flat.shard_reports},
       {EncodedMessageKind::kSqlReport, &flat.sql_reports},
-      {EncodedMessageKind::kSqlTunnel, &flat.sql_tunnels}};
+      {EncodedMessageKind::kSqlTunnel, &flat.sql_tunnels},
+      {EncodedMessageKind::kKeyAccesses, &flat.key_accesses}};
   for (const auto& [kind, bytes] : frame.encoded) fields.at(kind)->push_back(bytes);
   return protobuf::encode<proto::Frame>(flat);
 }
