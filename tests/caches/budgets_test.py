@@ -137,3 +137,12 @@ def test_verify_compares_only_keys(start_cluster):
     done(seshat(*command))
     target("SETBIT", "sparse", 7, 1)
     assert '"sparse" has another value' in refused(seshat(*command))
+
+
+def test_a_backup_with_rules_for_a_high_database_restores(start_cluster, folder):
+    cluster = start_cluster(1, "--client.databases=32", "--cluster.shards=3")
+    queue = cluster.database(20)
+    queue("SESHAT.BUDGET", "SET", 20, "1mb", "noeviction")
+    queue("SESHAT.EVENTS", "SET", 20, "events", "x", 1000)
+    done(cluster.running()[0].seshat("backup", folder / "backup"))
+    done(seshat("restore", folder / "backup", "--data-dir", folder / "restored"))
