@@ -197,7 +197,7 @@ class Keyspace {
   // flush() empties the selected database, and flush_all() all databases. Both take constant time.
   void flush();
   void flush_all();
-  // Exchanges the keys of two databases, in constant time.
+  // Exchanges the keys of two databases, in constant time. Both or neither must have a budget.
   void swap_databases(std::uint32_t first_database, std::uint32_t second_database);
 
   // ---- Budgets and event streams (format/database_rules.hpp)
@@ -878,9 +878,11 @@ inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t
   applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
   applied_state_.databases[first_database] = second_state;
   applied_state_.databases[second_database] = first_state;
-  for (const std::uint32_t database : {first_database, second_database}) {
-    if (DatabaseBudget* budget = find_by_database(applied_state_.rules.budgets, database))
-      budget->restart_count(database_state_of(applied_state_, database).key_count == 0);
+  DatabaseBudget* first_budget = find_by_database(rules().budgets, first_database);
+  DatabaseBudget* second_budget = find_by_database(rules().budgets, second_database);
+  if (first_budget != nullptr && second_budget != nullptr) {
+    std::swap(first_budget->size, second_budget->size);
+    std::swap(first_budget->counted_position, second_budget->counted_position);
   }
   select(selected_database_);
 }

@@ -321,6 +321,15 @@ TEST_CASE("a node asks for an upgrade only if it knows the cluster's version", "
   CHECK(node.ask("SESHAT.BUDGET SET 0 16kb noeviction").find("upgrade all") != std::string::npos);
 }
 
+TEST_CASE("SWAPDB makes no room in a full quota", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 0 16kb noeviction");
+  node.fill("k", 16);
+  node.ok("SWAPDB 0 0");
+  CHECK(node.ask("SWAPDB 0 1").starts_with("-ERR these databases have different"));
+  CHECK(node.ask("SET more 1").starts_with("-OOM"));
+}
+
 TEST_CASE("likely mistakes of an operator are refused", "[budgets]") {
   Node node;
   node.ok("SESHAT.BUDGET SET 2 1gb noeviction");
@@ -341,9 +350,11 @@ TEST_CASE("SWAPDB gives no keys another policy, and takes no stream from its rea
   node.ok("SESHAT.EVENTS SET 3 events x 10");
   CHECK(node.ask("SWAPDB 0 3").starts_with("-ERR a database with an event stream"));
   node.ok("SESHAT.BUDGET SET 0 1mb allkeys-lru");
+  node.count_step();
+  const DataSize size = node.budget().size;
   node.ok("SWAPDB 0 1");
-  CHECK(node.budget().is_counted());
-  CHECK_FALSE(node.rules().budgets.at(1).is_counted());
+  CHECK(node.budget().size == DataSize{});
+  CHECK(node.rules().budgets.at(1).size == size);
 }
 
 TEST_CASE("a stream gets the chosen events of its own database, and none that were undone",

@@ -181,7 +181,10 @@ inline bool refuse_if_target_is_full(WriteCall& call) {
 // Returns why two databases must keep their keys, or "".
 inline std::string_view find_swap_refusal(const DatabaseRules& rules, std::uint32_t first,
                                           std::uint32_t second) {
-  if (rules.policy_of(first) != rules.policy_of(second))
+  const auto has_budget = [&](std::uint32_t database) {
+    return find_by_database(rules.budgets, database) != nullptr;
+  };
+  if (rules.policy_of(first) != rules.policy_of(second) || has_budget(first) != has_budget(second))
     return "ERR these databases have different eviction policies; see SESHAT.BUDGET LIST";
   if (first != second && (find_by_database(rules.event_streams, first) != nullptr ||
                           find_by_database(rules.event_streams, second) != nullptr))
