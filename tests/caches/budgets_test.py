@@ -7,7 +7,8 @@ import urllib.request
 from pathlib import Path
 
 from backups import done, refused, seshat
-from nodes import HOST, Node, await_writer
+from nodes import HOST, Node, Process, ask, await_writer
+from ports import free_port
 from resp import OK, Connection
 from waiting import eventually
 
@@ -85,6 +86,8 @@ def test_a_backup_keeps_the_rules_and_no_restore_turns_a_queue_into_a_cache(star
     restored("SESHAT.BUDGET", "DEL", 2)
     restored("SESHAT.BUDGET", "SET", 2, "16kb", "allkeys-lru")
     assert "could evict these keys" in refused(seshat("restore", folder / "backup", "--into", f"{HOST}:{node.port}"))
+    restored("ACL", "SETUSER", "default", "-config")
+    assert "could evict these keys" in refused(seshat("restore", folder / "backup", "--into", f"{HOST}:{node.port}"))
     assert restored("DBSIZE") == 0
 
 
@@ -146,3 +149,12 @@ def test_a_backup_with_rules_for_a_high_database_restores(start_cluster, folder)
     queue("SESHAT.EVENTS", "SET", 20, "events", "x", 1000)
     done(cluster.running()[0].seshat("backup", folder / "backup"))
     done(seshat("restore", folder / "backup", "--data-dir", folder / "restored"))
+
+
+def test_follow_refuses_a_cache_for_a_database_that_is_still_empty(start_cluster, folder):
+    target, port = start_cluster(1).database(2), free_port()
+    target("SESHAT.BUDGET", "SET", 2, "1mb", "allkeys-lru")
+    options = ["--port", port, "--bind", HOST, "--dir", folder, "--save", "", "--repl-diskless-sync-delay", 0]
+    with Process(["redis-server", *options], folder / "redis.log"):
+        assert eventually(lambda: ask(port, "PING"))
+        assert "could evict" in refused(seshat("import", f"redis://{HOST}:{port}", "--into", f"{HOST}:{target.port}", "--follow"))

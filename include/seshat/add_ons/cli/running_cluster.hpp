@@ -199,6 +199,16 @@ class RestoreBatch {
 
 namespace detail {
 
+// Returns the value of the line "name:value" in a reply of INFO, or an empty string if the line is
+// missing.
+inline std::string parse_info_field(const std::string& info, const std::string& name) {
+  const std::size_t field_offset = info.find("\n" + name + ":");
+  if (field_offset == std::string::npos) return {};
+  const std::size_t value_begin = field_offset + name.size() + 2;
+  return info.substr(value_begin,
+                     std::min(info.find_first_of("\r\n", value_begin), info.size()) - value_begin);
+}
+
 struct DatabaseSize {
   std::uint32_t database = 0;
   std::uint64_t key_count = 0;
@@ -251,13 +261,7 @@ class RunningClusterWriter final : public backup::RecordSink {
       for (const auto& [setting, needed_bytes] : required_limits) {
         if (outcome.exit_code == kDone) outcome = check_size_limit_at_least(setting, needed_bytes);
       }
-      for (const std::uint32_t database : record_stats.databases_with_keys) {
-        const auto policy = record_stats.policy_by_database.find(database);
-        if (outcome.exit_code == kDone)
-          outcome = check_keeps_keys(
-              options_.target_database.value_or(database),
-              policy != record_stats.policy_by_database.end() ? policy->second : "");
-      }
+      if (outcome.exit_code == kDone) outcome = check_keeps_keys(record_stats);
       return outcome;
     });
   }
@@ -473,21 +477,28 @@ class RunningClusterWriter final : public backup::RecordSink {
                           limit_text + ": change it on every node"};
   }
 
-  // Checks that `database` evicts no keys, unless they come from one with the same policy.
-  [[nodiscard]] detail::CommandOutcome check_keeps_keys(std::uint32_t database,
-                                                        std::string_view source_policy) {
-    const std::string number = std::to_string(database);
-    detail::CommandOutcome outcome = call_without_retry({"SELECT", number});
-    if (outcome.exit_code != kDone) return outcome;
-    outcome = call_without_retry({"CONFIG", "GET", "maxmemory-policy"});
-    if (outcome.exit_code == kNotReachable) return outcome;
-    const std::string policy = detail::field_as_text(outcome.reply, "maxmemory-policy");
-    if (policy.empty() || policy == "noeviction" || policy == source_policy)
-      return call_without_retry({"SELECT", "0"});
-    return {kRefused,
-            "database " + number + " has the policy " + policy +
-                ", so it could evict these keys. If they are a cache, run `SESHAT.BUDGET DEL " +
-                number + "`, repeat this command, and set the budget again"};
+  // Checks that no database evicts the keys, unless they come from one with the same policy.
+  [[nodiscard]] detail::CommandOutcome check_keeps_keys(const backup::RecordStats& record_stats) {
+    const detail::CommandOutcome info = call_without_retry({"INFO", "memory"});
+    if (info.exit_code == kNotReachable) return info;
+    if (info.exit_code != kDone)
+      err_
+          << "seshat: this user may not run INFO, so check yourself that no database evicts keys\n";
+    for (const std::uint32_t database : record_stats.databases_with_keys) {
+      const std::string number = std::to_string(options_.target_database.value_or(database));
+      const std::string budget = detail::parse_info_field(info.reply.text, "budget_db" + number);
+      const std::vector<std::string_view> fields = split(budget, "=,");  // max_bytes=1,policy=x
+      const std::string policy(fields.size() > 3 ? fields[3] : "noeviction");
+      const auto source_policy = record_stats.policy_by_database.find(database);
+      if (policy == "noeviction" || (source_policy != record_stats.policy_by_database.end() &&
+                                     source_policy->second == policy))
+        continue;
+      return {kRefused,
+              "database " + number + " has the policy " + policy +
+                  ", so it could evict these keys. If they are a cache, run `SESHAT.BUDGET DEL " +
+                  number + "`, repeat this command, and set the budget again"};
+    }
+    return {kDone};
   }
 
   // ---- Writing

@@ -163,6 +163,9 @@ class ContinuousImport {
       add_to_record_stats(record, record_stats);
       return Result<void>();
     });
+    for (std::uint32_t database = 0; database < kMaxDatabases; ++database) {
+      if (should_import_database(database)) record_stats.databases_with_keys.insert(database);
+    }  // an empty database may get keys later
     if (result) result = target_.cluster_writer().check_can_restore(record_stats);
     if (result && !are_all_shards_importing()) result = check_target_is_empty();
     if (!result) return make_refusal_outcome(result.error().text + "; nothing was written");

@@ -28,20 +28,6 @@
 
 namespace seshat::cli {
 
-namespace detail {
-
-// Returns the value of the line "name:value" in a reply of INFO, or an empty string if the line is
-// missing.
-inline std::string parse_info_field(const std::string& info, const std::string& name) {
-  const std::size_t field_offset = info.find("\n" + name + ":");
-  if (field_offset == std::string::npos) return {};
-  const std::size_t value_begin = field_offset + name.size() + 2;
-  return info.substr(value_begin,
-                     std::min(info.find_first_of("\r\n", value_begin), info.size()) - value_begin);
-}
-
-}  // namespace detail
-
 // A connection to one source server of an import, normally a Redis master.
 struct MasterConnection {
   HostPort address;
