@@ -330,6 +330,21 @@ TEST_CASE("SWAPDB makes no room in a full quota", "[budgets]") {
   CHECK(node.ask("SET more 1").starts_with("-OOM"));
 }
 
+TEST_CASE("a collection that changes all the time is evicted at twice the budget", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 0 16kb allkeys-lru");
+  const std::string push = "RPUSH list " + std::string(10'000, 'v');
+  node.ok(push);
+  node.ok(push);
+  const std::vector<std::string> eviction = node.choose_eviction();
+  node.ok(push);
+  node.propose(eviction);
+  CHECK(node.ask("LLEN list") == ":3");
+  node.ok(push);
+  node.propose(eviction);
+  CHECK(node.ask("LLEN list") == ":0");
+}
+
 TEST_CASE("likely mistakes of an operator are refused", "[budgets]") {
   Node node;
   node.ok("SESHAT.BUDGET SET 2 1gb noeviction");

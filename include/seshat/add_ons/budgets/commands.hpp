@@ -131,7 +131,8 @@ inline void count_keys(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Implements EVICT key index [key index ...]. A key stays if an entry after `index` has changed it.
+// Implements EVICT key index [key index ...]. A key stays if an entry after `index` has changed it,
+// unless the database has twice its size. Otherwise one busy collection could grow for ever.
 inline void evict_keys(WriteCall& call) {
   if (call.args.size() % 2 != 0) return call.reply.error("ERR syntax error");
   if (call.is_validation_only()) return;
@@ -143,7 +144,8 @@ inline void evict_keys(WriteCall& call) {
     const StoredValue* value = keyspace.get(key);
     if (value == nullptr) {
       (void)keyspace.remove_if_expired(key);
-    } else if (parse_number<std::uint64_t>(call.args[i + 1]) == value->mod_index.value &&
+    } else if ((parse_number<std::uint64_t>(call.args[i + 1]) == value->mod_index.value ||
+                budget->size.bytes / 2 > budget->limit_bytes()) &&
                is_evictable(keyspace.rules(), *budget, key, *value)) {
       (void)keyspace.erase(key);
       ++budget->evicted_key_count;

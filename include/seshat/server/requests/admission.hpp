@@ -146,13 +146,28 @@ class AdmissionControl {
       return false;
     return !command.has_flag(kFast) && requests_.order.has_waiting_requests();
   }
+  // Returns the database that a write adds to. It differs from the client's for MOVE and COPY.
+  [[nodiscard]] std::uint32_t target_database(const Command& command, Args args) const {
+    if (command.access_scope != AccessScope::kTwoDatabases &&
+        command.access_scope != AccessScope::kOptionalSecondDatabase)
+      return session_.database;
+    const auto is_db_option = [](std::string_view word) {
+      return equals_ignoring_case(word, "db");
+    };
+    std::string_view number = args.size() == 3 && command.name == "move" ? args[2] : "";
+    for (std::size_t i = 3; i + 1 < args.size(); ++i) {
+      if (is_db_option(args[i])) number = args[i + 1];
+    }
+    return parse_number<std::uint32_t>(number).value_or(session_.database);
+  }
   // Returns whether the request must wait because one of its Raft groups has a full log or is
   // electing a leader.
   [[nodiscard]] bool must_wait_for_raft_group(const Command& command, Args args,
                                               bool may_write) const {
     const auto must_wait_for_group = [&](const Route& route) {
-      return (may_write && (store_.pause_if_backlog_full(route.group) ||
-                            store_.pause_for_eviction(route.group, session_.database, args))) ||
+      return (may_write &&
+              (store_.pause_if_backlog_full(route.group) ||
+               store_.pause_for_eviction(route.group, target_database(command, args), args))) ||
              (access_control_.should_wait_for_leader &&
               store_.should_wait_for_election(route.group) && must_wait_for_leader(command, route));
     };
