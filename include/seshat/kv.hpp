@@ -589,8 +589,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
                    to_apply.database_count,
                    &to_apply};
     call.is_blocking_retry = to_apply.is_blocking_retry;
-    if (command->has_flag(kDenyOom) && keyspace.is_quota_reached() &&
-        is_refused_by_quota(keyspace, command->name, args)) {
+    if (keyspace.is_quota_reached() &&
+        is_refused_by_quota(keyspace, command->name, args, command->has_flag(kDenyOom))) {
       reply.error(kQuotaError);
     } else {
       command->write(call);

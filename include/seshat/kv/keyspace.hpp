@@ -209,12 +209,14 @@ class Keyspace {
   }
   // Returns whether the selected database refuses writes that add data. A full database has a
   // reserve as large as its quota, so that workers can finish their jobs. An entry may use the
-  // reserve after it has removed something, or after allow_quota_reserve().
-  [[nodiscard]] bool is_quota_reached() {
+  // reserve after it has removed something, or after allow_quota_reserve(). One command may
+  // ask for a larger reserve.
+  [[nodiscard]] bool is_quota_reached(unsigned reserve_percent = 0) {
     const DatabaseBudget* budget = database_budget();
     return budget != nullptr && !ignores_quotas_ &&
            budget->unevictable_bytes() >
-               budget->limit_bytes() + budget->limit_bytes() / 100 * quota_reserve_percent_;
+               budget->limit_bytes() +
+                   budget->limit_bytes() / 100 * std::max(quota_reserve_percent_, reserve_percent);
   }
   void allow_quota_reserve(unsigned percent = 100) {
     quota_reserve_percent_ = std::max(quota_reserve_percent_, percent);

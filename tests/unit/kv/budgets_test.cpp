@@ -345,6 +345,21 @@ TEST_CASE("a collection that changes all the time is evicted at twice the budget
   CHECK(node.ask("LLEN list") == ":0");
 }
 
+TEST_CASE("new names can't grow a full database without limit", "[budgets]") {
+  Node node;
+  node.ok("SESHAT.BUDGET SET 0 16kb noeviction");
+  node.ok("XGROUP CREATE s g 0 MKSTREAM");
+  node.ok("SET large " + std::string(20'000, 'v'));
+  node.ok("SET large " + std::string(19'000, 'v'));
+  int count = 0;
+  for (const std::string name(1000, 'c'); count < 100; ++count) {
+    if (node.ask("XREADGROUP GROUP g " + name + std::to_string(count) + " STREAMS s >")[0] == '-')
+      break;
+  }
+  CHECK((count > 5 && count < 30));
+  CHECK(node.ask("DEL s") == ":1");
+}
+
 TEST_CASE("likely mistakes of an operator are refused", "[budgets]") {
   Node node;
   node.ok("SESHAT.BUDGET SET 2 1gb noeviction");

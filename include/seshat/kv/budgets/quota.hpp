@@ -27,14 +27,20 @@ namespace seshat {
          });
 }
 
-// Returns whether a command with the flag kDenyOom must fail, after Keyspace::is_quota_reached().
+// Returns whether a write must fail, after Keyspace::is_quota_reached(). `may_add_data` is kDenyOom.
 [[nodiscard]] inline bool is_refused_by_quota(Keyspace& keyspace, std::string_view name,
-                                              std::span<const std::string_view> args) {
+                                              std::span<const std::string_view> args,
+                                              bool may_add_data = true) {
   if (name.starts_with("function|")) return false;  // libraries belong to no database
   const auto is_one_of = [&](std::initializer_list<std::string_view> names) {
     return std::ranges::find(names, name) != names.end();
   };
-  if (is_one_of({"blmove", "brpoplpush", "lmove", "rpoplpush"})) return false;
+  // These add only the name of a key or consumer. They work even when the reserve is used up.
+  constexpr unsigned kNameReservePercent = 150;
+  if (is_one_of({"blmove", "brpoplpush", "lmove", "rpoplpush", "rename", "renamenx", "smove",
+                 "xautoclaim", "xclaim", "xreadgroup"}))
+    return keyspace.is_quota_reached(kNameReservePercent);
+  if (!may_add_data) return false;
   if (name == "set" && is_taking_lock(args)) {
     // BullMQ's script that takes over a dead worker's jobs begins with a lock. Small cached values
     // look like locks, so they must not use up the whole reserve.
@@ -45,9 +51,9 @@ namespace seshat {
   const bool is_counter = is_one_of({"decr", "decrby", "incr", "incrby"});
   if (!is_counter && !is_one_of({"psetex", "set", "setex"})) return true;
   const StoredValue* old_value = keyspace.get(args[1]);
-  if (old_value == nullptr || old_value->type != ValueType::kString) return true;
+  if (old_value == nullptr || !is_string(old_value->type)) return true;
   if (is_counter) return false;
-  return args[name == "set" ? 2 : 3].size() > old_value->data.size();
+  return args[name == "set" ? 2 : 3].size() > key_size_detail::data_bytes(*old_value);
 }
 
 }  // namespace seshat
