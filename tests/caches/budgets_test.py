@@ -158,3 +158,12 @@ def test_follow_refuses_a_cache_for_a_database_that_is_still_empty(start_cluster
     with Process(["redis-server", *options], folder / "redis.log"):
         assert eventually(lambda: ask(port, "PING"))
         assert "could evict" in refused(seshat("import", f"redis://{HOST}:{port}", "--into", f"{HOST}:{target.port}", "--follow"))
+
+
+def test_allow_oom_holds_over_shards(start_cluster):
+    keys = start_cluster(1, "--cluster.shards=3").database(0)
+    keys("SESHAT.BUDGET", "SET", 0, "90kb", "noeviction")
+    keys("MSET", "{a}large", "v" * 35_000, "{b}large", "v" * 35_000)
+    assert eventually(lambda: keys.connection.call("MSET", "a", 1, "b", 1) != OK)
+    keys("ACL", "SETUSER", "default", "allow-oom")
+    keys("MSET", "a", 1, "b", 1)

@@ -183,6 +183,7 @@ struct CommitStepApplier {
     Keyspace dry_run_keyspace(dry_run_batch, dry_run_state, keyspace.entry_index(), scratch,
                               keyspace.rows().budget());
     dry_run_keyspace.set_collection_id_prefix(access_state_writer->ownership->collection_id_prefix);
+    if (operation.may_use_quota_reserve) dry_run_keyspace.allow_quota_reserve();
     Result<Outcome> outcome = run_commands(operation, shard_transaction, dry_run_keyspace);
     (void)keyspace.rows().try_charge_work(dry_run_keyspace.rows().used_work_units());
     if (dry_run_keyspace.is_over_budget()) keyspace.rows().mark_over_budget();
