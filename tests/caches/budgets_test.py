@@ -167,3 +167,10 @@ def test_allow_oom_holds_over_shards(start_cluster):
     assert eventually(lambda: keys.connection.call("MSET", "a", 1, "b", 1) != OK)
     keys("ACL", "SETUSER", "default", "allow-oom")
     keys("MSET", "a", 1, "b", 1)
+
+
+def test_a_reshard_that_would_move_an_event_stream_is_refused(start_cluster):
+    cluster = start_cluster(1)
+    done(cluster.running()[0].seshat("move", "--slots", "0-16383", "--to", "new", "--force"))
+    cluster.database(0)("SESHAT.EVENTS", "SET", 0, "events", "x", 100)
+    assert "event stream" in refused(cluster.running()[0].seshat("reshard", 1, "--force"))

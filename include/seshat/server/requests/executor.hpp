@@ -361,9 +361,12 @@ class RequestExecutor {
     });
   }
   [[nodiscard]] bool would_split_event_stream(const AdminRequest& request) const {
+    const bool would_reshard_move_slots = request.shard_count == 1
+                                              ? requests_.routing.shard_of(0, 0) != kFirstDataGroup
+                                              : !request.keeps_database_0_unsharded;
     const bool moves_slots =
         request.action == AdminAction::kReshard
-            ? request.shard_count > 1 && !request.keeps_database_0_unsharded
+            ? would_reshard_move_slots
             : request.action == AdminAction::kMove && request.keys && !request.keys->slots.empty();
     if (!moves_slots) return false;
     const DatabaseRules rules = requests_.host.store().live_shard(kFirstDataGroup).latest_rules();
