@@ -264,9 +264,13 @@ inline Lookup object_refcount(const ReadCall& call, resp::Writer& reply) {
 // to the user.
 inline Lookup object_freq(const ReadCall& call, resp::Writer& reply) {
   return answer_if_key_exists(call, reply, [&] {
+    // A script can store the text, so it must be the same on nodes of 1.2.
+    const std::string reason =
+        call.cluster_version < ClusterVersion::k2_0 ? ", because it never evicts keys" : "";
     reply.error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Seshat has no "
-        "such policy. MONITOR shows which keys are used, and `seshat top` the busiest commands.");
+        "such policy" +
+        reason + ". MONITOR shows which keys are used, and `seshat top` the busiest commands.");
   });
 }
 
