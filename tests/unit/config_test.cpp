@@ -113,6 +113,7 @@ std::string another_value(const SettingDefinition& key) {
     case SettingType::kBoolean:
       return "";
     case SettingType::kText:
+      if (key.path == "cluster.budgets") return "1=2gb:allkeys-lru";
       return key.path == "sql.settings" ? "work_mem = 8MB" : "./elsewhere/than/here";
     case SettingType::kChoice:
       return as_text(key.get(Config{})) == key.choices.front() ? std::string(key.choices.back())
