@@ -265,7 +265,9 @@ std::string nanopb_field(const AppliedState& state) {
   struct Flat : Versioned<AppliedState> {
     std::optional<raft::Configuration> configuration = {};
     std::vector<codec::DatabaseStateWithIndex> databases = {};
+    std::optional<DatabaseRules> rules = {};
   } flat{{state}};
+  if (!state.rules.is_default()) flat.rules = state.rules;
   if (state.configuration_index != Index{}) flat.configuration = state.configuration;
   flat.version = 6;
   state.databases.for_each([&](std::uint32_t i, const DatabaseState& database) {
