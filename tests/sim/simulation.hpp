@@ -541,6 +541,10 @@ inline void Simulation::expect_end_of_moves() {
 inline void Simulation::check_budgets() {
   expect_settled_budgets();
   const std::uint32_t cache = scenario_.cache_database;
+  for (const resp::Value& budget : ask({"SESHAT.BUDGET", "LIST"}, cache).elements) {
+    if (budget.elements[0].integer == cache && budget.elements[2].text == "noeviction")
+      (void)ask({"SESHAT.BUDGET", "DEL", std::to_string(cache)}, cache);
+  }
   (void)ask({"SESHAT.BUDGET", "SET", std::to_string(cache), "16kb", "volatile-lru"}, cache);
   expect_settled_budgets();
 }
