@@ -12,6 +12,7 @@ from ports import free_port
 from resp import OK, Connection
 from waiting import eventually
 
+from ..redis.servers import redis_executable
 from .conftest import Database
 
 MB = 1 << 20
@@ -155,7 +156,7 @@ def test_follow_refuses_a_cache_for_a_database_that_is_still_empty(start_cluster
     target, port = start_cluster(1).database(2), free_port()
     target("SESHAT.BUDGET", "SET", 2, "1mb", "allkeys-lru")
     options = ["--port", port, "--bind", HOST, "--dir", folder, "--save", "", "--repl-diskless-sync-delay", 0]
-    with Process(["redis-server", *options], folder / "redis.log"):
+    with Process(["redis-server", *options], folder / "redis.log", executable=redis_executable()):
         assert eventually(lambda: ask(port, "PING"))
         assert "could evict" in refused(seshat("import", f"redis://{HOST}:{port}", "--into", f"{HOST}:{target.port}", "--follow"))
 
