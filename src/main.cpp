@@ -183,6 +183,7 @@ int main(int argc, char** argv) {
       seshat::add_ons::import(),   // DUMP, RESTORE, and what `seshat import` sends
       seshat::add_ons::budgets(),  // caches, quotas and event streams
       seshat::add_ons::backup(),   // BGSAVE, and what `seshat backup` reads
+      seshat::add_ons::feed(),     // replicas and standby clusters
       seshat::add_ons::sql(),      // PostgreSQL
       seshat::add_ons::http(),     // metrics, health probes and the live page
   });

@@ -79,7 +79,7 @@ budget: $(BUDGET_BIN) all
 	@$(PYTEST) -sq -m 'not long' tests/budget $(ARGS)
 
 # `make x-test` runs the tests of the folder x that are in `make check`, and with LONG=1 the others.
-SHORT_SUITES := add_ons aging backup caches clients compat fuzz hosts install learn monitoring order page readme redis security service shards sql
+SHORT_SUITES := add_ons aging backup caches clients compat feed fuzz hosts install learn monitoring order page readme redis security service shards sql
 LONG_SUITES  := apps slow
 IS_LONG       = $(filter-out 0 no,$(LONG))
 SUITE_TESTS  := $(SHORT_SUITES:%=%-test) $(LONG_SUITES:%=%-test)

@@ -51,7 +51,8 @@ void throttle(WriteCall& call) {
 
 // clang-format off
 constexpr auto kCommands = std::to_array<Command>({
-    {.name = "throttle", .write = &throttle, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+    {.name = "throttle", .write = &throttle, .feed = kFeedResult, .arity = 4,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .group = "string", .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts a call, unless its window is full", .syntax = "key limit window-ms"},
 });

@@ -15,6 +15,7 @@
 #ifndef SESHAT_SEPARATE_UNITS
 #include "seshat/add_ons/backup.hpp"
 #include "seshat/add_ons/budgets.hpp"
+#include "seshat/add_ons/feed.hpp"
 #include "seshat/add_ons/http.hpp"
 #include "seshat/add_ons/import.hpp"
 #include "seshat/add_ons/script.hpp"
@@ -30,12 +31,13 @@ AddOn script();
 AddOn import();
 AddOn budgets();
 AddOn backup();
+AddOn feed();
 AddOn sql();
 AddOn http();
 #endif
 
 [[nodiscard]] inline std::vector<AddOn> all() {
-  return {types(), script(), import(), budgets(), backup(), sql(), http()};
+  return {types(), script(), import(), budgets(), backup(), feed(), sql(), http()};
 }
 
 }  // namespace seshat::add_ons

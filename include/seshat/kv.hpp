@@ -559,6 +559,23 @@ inline std::vector<std::string_view> keys_of(Args args) {
   return keys;
 }
 
+// Runs a write while the feed is on. What it adds to the feed counts as memory of the log entry.
+inline void write_with_feed(const Command& command, WriteCall& call, FeedRecorder& feed) {
+  const FeedRule outer_rule = std::exchange(feed.rule, command.feed);
+  const std::size_t old_feed_bytes = feed.size_bytes();
+  const std::size_t old_reply_bytes = call.reply.size();
+  feed.has_change = false;
+  command.write(call);
+  if (command.feed == kFeedCommand && feed.has_change) {
+    feed.add(call.database, {}, call.args);
+    const std::string_view replies = call.command_to_apply->reply;
+    if (replies.substr(old_reply_bytes).starts_with('-')) feed.add_gap();  // it ran only in part
+  }
+  feed.rule = outer_rule;
+  if (!command.has_flag(kScripting) && command.has_flag(kWrite))  // others call further commands
+    (void)call.keyspace->rows().charge_memory(feed.size_bytes() - old_feed_bytes);
+}
+
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);
@@ -592,6 +609,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
     if (keyspace.is_quota_reached() &&
         is_refused_by_quota(keyspace, command->name, args, command->has_flag(kDenyOom))) {
       reply.error(kQuotaError);
+    } else if (keyspace.feed() != nullptr) {
+      write_with_feed(*command, call, *keyspace.feed());
     } else {
       command->write(call);
     }

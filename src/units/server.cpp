@@ -2,6 +2,7 @@
 // compile it again. The code is in these headers.
 #include "seshat/add_ons/backup.hpp"
 #include "seshat/add_ons/budgets.hpp"
+#include "seshat/add_ons/feed.hpp"
 #include "seshat/add_ons/http.hpp"
 #include "seshat/add_ons/http/http_server.hpp"
 #include "seshat/add_ons/sql.hpp"
@@ -12,7 +13,8 @@ namespace seshat {
 [[gnu::used]] static constexpr std::tuple kSharedFunctions(&open_http_endpoint, &open_server,
                                                            &load_server_settings, &all_commands,
                                                            &add_ons::backup, &add_ons::budgets,
-                                                           &add_ons::http, &add_ons::sql);
+                                                           &add_ons::feed, &add_ons::http,
+                                                           &add_ons::sql);
 template const CommandIndex& server_detail::command_index<>();
 template ConfigLoadResult load_config<>(const Arguments&, const Environment&);
 }  // namespace seshat

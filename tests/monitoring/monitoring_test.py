@@ -287,7 +287,7 @@ def test_metrics_dashboard_and_alerts(start_cluster, folder, cleanup):
     ports = [node.http_port for node in cluster.nodes.values()]
     prometheus = Prometheus(folder, [f"127.0.0.1:{port}" for port in ports], cleanup)
     assert eventually(lambda: all(fetch(port, "/ready") for port in ports), 20)
-    for rule in ("SESHAT.BUDGET", "SET", 1, "1mb", "noeviction"), ("SESHAT.EVENTS", "SET", 1, "ended", "x", 100):
+    for rule in ("SESHAT.BUDGET", "SET", 1, "1mb", "noeviction"), ("SESHAT.EVENTS", "SET", 1, "ended", "x", 100), ("SESHAT.FEED", "SET", "1mb"):
         assert eventually(lambda rule=rule: ask(cluster.await_writer().port, *rule) == ("+", b"OK"))
     check_metrics(cluster)
     check_queries(prometheus, lambda: use(cluster))

@@ -217,11 +217,11 @@ class Hash {
   [[nodiscard]] bool has_field_expiring_by(std::uint64_t time_ms) {
     return fields_by_expiry_ && count_fields_expired_by(time_ms) > expired_field_count_;
   }
-  // Removes some of the expired fields, the oldest first.
-  void remove_some_expired_fields() {
+  // Removes some of the expired fields, the oldest first, and returns their names.
+  std::vector<std::string> remove_some_expired_fields() {
     constexpr std::uint64_t kMaxFieldsPerCall = 256;
     constexpr std::size_t kMaxBytesPerCall = 64 << 10;
-    if (expired_field_count_ == 0) return;
+    if (expired_field_count_ == 0) return {};
     std::vector<std::string> expired_fields;
     std::size_t expired_field_bytes = 0;
     fields_by_expiry_->visit(
@@ -233,6 +233,7 @@ class Hash {
     fields_by_expiry_->erase_range(0, expired_fields.size());
     fields_.erase_many(std::vector<std::string_view>(expired_fields.begin(), expired_fields.end()));
     expired_field_count_ -= expired_fields.size();
+    return expired_fields;
   }
 
  private:

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/format/database_rules.hpp - the budgets and event streams of databases.
+// seshat/format/database_rules.hpp - the budgets and event streams of databases, and their feed.
 //
 // Every shard stores the same settings in its AppliedState, and counts only its own keys. The
 // add-on "budgets" changes the settings, and evicts keys (docs/budgets.md).
@@ -16,6 +16,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/format/feed.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {
@@ -125,9 +126,10 @@ struct DatabaseRules {
   std::vector<EventStream> event_streams = {};
   // Whether a command or a restore has ever chosen the budgets. If so, cluster.budgets is ignored.
   bool has_chosen_budgets = false;
+  Feed feed = {};
 
   [[nodiscard]] bool is_default() const {
-    return budgets.empty() && event_streams.empty() && !has_chosen_budgets;
+    return budgets.empty() && event_streams.empty() && !has_chosen_budgets && feed.id == 0;
   }
   [[nodiscard]] EvictionPolicy policy_of(std::uint32_t database) const {
     const DatabaseBudget* budget = find_by_database(budgets, database);

@@ -23,6 +23,7 @@
 //   78 ...                                        state of the SQL outbox; see kv/outbox.hpp
 //   79                                            progress of an import; see add_ons/backup/import_commands.hpp
 //   7a, 7b ..., 7c                                ownership, locks; see kv/shards/access_state.hpp
+//   7d ...                                        the feed of changes; see format/feed.hpp
 //
 //   "foo" (slot 12182) is stored at  10  2f 96  75 18 fe d9 d5 77  66 6f 6f
 //

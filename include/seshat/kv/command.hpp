@@ -439,6 +439,9 @@ class OptionalFunction {
   bool is_set_ = false;
 };
 
+// Has no body, so that a table does not compile if one of its writes lacks `.feed`.
+FeedRule a_write_command_needs_a_feed_rule();
+
 struct Command {
   std::string_view name;  // the name in lower case; a subcommand has the form "client|list"
   // The functions that implement the command. Usually only one is set, and it determines `kind`.
@@ -446,6 +449,8 @@ struct Command {
   // `write` runs it when a log entry is applied.
   OptionalFunction<ReadFunction> read = {};
   OptionalFunction<WriteFunction> write = {};
+  // What `write` adds to the feed (kv/feed/recorder.hpp). If in doubt, choose kFeedResult.
+  FeedRule feed = write.is_set() ? a_write_command_needs_a_feed_rule() : kFeedResult;
   OptionalFunction<LocalFunction> local = {};
   OptionalFunction<AdminFunction> admin = {};
   RequestFunction request = nullptr;  // needs the kind kRequest

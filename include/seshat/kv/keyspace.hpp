@@ -39,6 +39,7 @@
 #include "seshat/kv/budgets/key_size.hpp"
 #include "seshat/kv/budgets/rules.hpp"
 #include "seshat/kv/called_commands.hpp"
+#include "seshat/kv/feed/values.hpp"
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
 #include "seshat/kv/values.hpp"
@@ -395,6 +396,21 @@ class Keyspace {
   void publish(bool is_sharded, std::string_view channel, std::string_view message);
   [[nodiscard]] bool has_published() const { return has_published_; }
 
+  // ---- For the feed of changes (kv/feed/recorder.hpp)
+  void attach_observer(FeedRecorder& feed) { feed_ = &feed; }
+  // Returns null while the feed is off.
+  [[nodiscard]] FeedRecorder* feed() const { return feed_; }
+  void set_feed_limit(std::uint64_t max_bytes) { seshat::set_feed_limit(applied_state_, max_bytes); }
+  // Adds a command for the selected database, if the feed is on. See kFeedByHandler.
+  void add_to_feed(std::initializer_list<std::string_view> words,
+                   FeedRecorder::Words more_words = {}) {
+    if (feed_ != nullptr) feed_->add(selected_database_, words, more_words);
+  }
+  // The feed must be on.
+  [[nodiscard]] KeyFeed feed_of(std::string_view key) const {
+    return {*feed_, selected_database_, key};
+  }
+
   // Records that a read has failed. The changes of this log entry must then be discarded.
   void mark_read_failed() { has_read_failed_ = true; }
   [[nodiscard]] bool failed() const { return has_read_failed_; }
@@ -417,6 +433,8 @@ class Keyspace {
   void add_expiry_events();
   // Records the keyspace notifications for a write to the loaded key.
   void add_write_events(std::optional<std::uint64_t> expires_at_ms);
+  // Applies the running command's FeedRule to a change of the loaded key. Null: it is removed.
+  void add_change_to_feed(const StoredValue* new_value);
   // Whether erase() also deletes the pages of the key's value. A rename keeps them.
   enum class PageHandling : std::uint8_t { kDrop, kKeep };
   bool erase(std::string_view key, PageHandling page_handling);
@@ -462,6 +480,7 @@ class Keyspace {
   AppliedState& applied_state_;
   const Index entry_index_;
   KeyEventCollector* key_event_collector_ = nullptr;  // may be null
+  FeedRecorder* feed_ = nullptr;
   std::uint64_t written_value_bytes_ = 0;
   LookupCounts lookup_counts_;
   bool has_read_failed_ = false;
@@ -576,6 +595,9 @@ inline void Keyspace::load_key(std::string_view key) {
   if (loaded_row_exists_) {
     // Charge only half the value's size, because a read makes fewer copies than put().
     (void)budgeted_rows_.try_charge_work(loaded_value_.data.size() / 2);
+    // A copy would still see the key. An import may yet extend its life.
+    if (feed_ != nullptr && is_loaded_key_expired() && !is_locked_by_import())
+      add_to_feed({"DEL", key});
   }
   is_key_loaded_ = true;
 }
@@ -665,6 +687,7 @@ inline void Keyspace::put(std::string_view key, std::string_view data,
   new_value.written_at_ms = applied_state_.time_ms;
   new_value.expires_at_ms = expires_at_ms;
   new_value.mod_index = entry_index_;
+  if (feed_ != nullptr) add_change_to_feed(&new_value);
   std::string header;
   if (type == ValueType::kString && data.size() >= collections::kMinSeparateStringBytes &&
       try_write_separate_string(data, header)) {
@@ -701,6 +724,14 @@ inline void Keyspace::add_write_events(std::optional<std::uint64_t> expires_at_m
                                        expires_at_ms ? expiry_change : ExpiryChange::kNoExpiry);
 }
 
+inline void Keyspace::add_change_to_feed(const StoredValue* new_value) {
+  feed_->has_change = true;
+  if (feed_->rule != kFeedResult && feed_->rule != kFeedExpiry) return;
+  if (new_value == nullptr) return add_to_feed({"DEL", loaded_key_});
+  if (feed_->rule == kFeedExpiry) return feed_of(loaded_key_).add_expiry(new_value->expires_at_ms);
+  if (!feed_of(loaded_key_).add_value(unbudgeted_rows_, *new_value)) mark_read_failed();
+}
+
 inline void Keyspace::publish(bool is_sharded, std::string_view channel, std::string_view message) {
   add_written_bytes(channel.size() + message.size());
   has_published_ = true;
@@ -717,6 +748,7 @@ inline bool Keyspace::erase(std::string_view key, PageHandling page_handling) {
   if (ready_key_reports_ != nullptr) report_to_blocked_clients(ValueType::kString, {});
   if (page_handling == PageHandling::kDrop) mark_old_pages_as_garbage({});
   const bool existed = !is_loaded_key_expired();
+  if (feed_ != nullptr && existed) add_change_to_feed(nullptr);
   if (are_key_events_on()) {
     existed ? key_event_collector_->on_key_removed(selected_database_, key) : add_expiry_events();
   }
@@ -751,11 +783,14 @@ inline bool Keyspace::remove_expired_fields(std::string_view key) {
   if (is_locked_by_import()) return true;
   collections::Hash hash(budgeted_rows_, value->data, expiry_cutoff_ms(),
                          [&] { return new_collection_id(key); });
-  hash.remove_some_expired_fields();
+  const std::vector<std::string> fields = hash.remove_some_expired_fields();
   const std::string encoded_hash = hash.encoded();
   has_read_failed_ = has_read_failed_ || hash.failed();
   if (has_read_failed_) return false;
+  if (feed_ != nullptr) feed_of(key).add_in_parts("HDEL", fields);
+  FeedRecorder* const feed = std::exchange(feed_, nullptr);
   put(key, encoded_hash, value->expires_at_ms, ValueType::kHash);
+  feed_ = feed;
   add_key_event(kHashEvents, "hexpired", key);
   return true;
 }
@@ -849,6 +884,7 @@ inline bool Keyspace::select_by_storage_number(std::uint32_t storage_number) {
 // Empties the selected database by giving it a new storage number. An empty database keeps its
 // number.
 inline void Keyspace::flush() {
+  if (feed_ != nullptr) feed_->has_change = true;
   // Invalidate all client-side caches. Redis does so even if the database is empty.
   if (changed_keys_ != nullptr) changed_keys_->mark_all_changed();
   const DatabaseState database_state = database_state_of(applied_state_, selected_database_);
@@ -876,6 +912,7 @@ inline void Keyspace::swap_databases(std::uint32_t first_database, std::uint32_t
   if (first_database == 0) second_state.key_count = second_state.expiring_key_count = 0;
   if (second_database == 0) first_state.key_count = first_state.expiring_key_count = 0;
   report_all_keys_changed();
+  if (feed_ != nullptr) feed_->has_change = true;
   record_key_creation();  // WATCH must treat the swapped keys as newly created
   applied_state_.creation_index_before_flush = applied_state_.last_key_creation_index;
   applied_state_.databases[first_database] = second_state;

@@ -156,7 +156,7 @@ inline bool needs_all_databases(const Command& command, Args args) {
     return command.has_flag(kAdmin) || command.group != "scripting";
   // These are not sent to every shard, so they have another AccessScope. BCAST reports the names
   // of the keys that change in any database.
-  return command.name == "sync" || command.name == "seshat.backup" ||
+  return command.name == "sync" || command.name == "psync" || command.name == "seshat.backup" ||
          command.name.starts_with("seshat.import|") || starts_broadcast_tracking(command, args);
 }
 
@@ -483,7 +483,7 @@ inline bool is_unsupported_redis_command(std::string_view name, CommandTable com
       "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "debug",
       "failover", "latency|graph", "lolwut", "memory|doctor", "memory|malloc-stats",
       "memory|purge", "memory|stats", "migrate", "module|load", "module|loadex", "module|unload",
-      "pfselftest", "psync", "replicaof", "restore-asking", "save", "script|debug", "slaveof"});
+      "pfselftest", "replicaof", "restore-asking", "save", "script|debug", "slaveof"});
   // clang-format on
   const Command* parent_command = find_command(commands, name.substr(0, name.find('|')));
   const bool is_help_subcommand = parent_command != nullptr &&

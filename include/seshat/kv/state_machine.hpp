@@ -168,6 +168,7 @@ class KeyValueStateMachine final : public StateMachine {
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
   [[nodiscard]] Result<Outcome> apply_with_carried_reads(const EntryContext& context);
   void append_to_event_streams(Keyspace& keyspace);
+  void append_to_feed(Keyspace& keyspace);
   // Turns the exceeded limit of the last entry into kRetry, if another attempt may succeed.
   void allow_retry(Outcome& outcome, const raft::Entry& entry, const ApplyOptions& options,
                    Batch& batch);
@@ -233,6 +234,7 @@ class KeyValueStateMachine final : public StateMachine {
   std::string discarded_reply_buffer_;
   Keyspace::ScratchBuffers scratch_buffers_;
   KeyEventCollector key_event_collector_;
+  FeedRecorder feed_recorder_;
   std::function<void(std::vector<KeyEvent>)> key_event_handler_;
   // The cost of all entries applied since startup, in the unit of Budget::max_work_units.
   std::atomic<std::uint64_t> total_work_units_{0};
@@ -427,6 +429,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message,
                                        &state_.rules.event_streams);
   keyspace.attach_observer(key_event_collector_);
+  if (state_.rules.feed.id != 0) keyspace.attach_observer(feed_recorder_ = {});
   const bool is_origin_awaited = options.awaited_entries.includes(decoded_operation_.origin);
   const bool is_reply_awaited = is_origin_awaited || options.awaited_entries.includes(entry.index);
   Result<Outcome> outcome =
@@ -440,6 +443,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (key_event_collector_.has_stream_events() && outcome &&
       outcome->kind != Outcome::Kind::kLimitExceeded)
     append_to_event_streams(keyspace);
+  if (keyspace.feed() != nullptr && outcome && outcome->kind != Outcome::Kind::kLimitExceeded)
+    append_to_feed(keyspace);
   if (keyspace.is_over_budget()) {
     if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
     outcome = Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
@@ -477,9 +482,23 @@ inline void KeyValueStateMachine::append_to_event_streams(Keyspace& keyspace) {
   const std::vector<KeyEvent> events = key_event_collector_.take_stream_events();
   if (keyspace.is_over_budget() || keyspace.failed() || keyspace.is_import_batch()) return;
   keyspace.rows().set_budget({Budget::kUnlimited});
+  feed_recorder_.rule = kFeedByHandler;
   for (const AddOn& add_on : installed_add_ons()) {
     if (add_on.append_to_event_streams != nullptr) add_on.append_to_event_streams(keyspace, events);
   }
+}
+
+inline void KeyValueStateMachine::append_to_feed(Keyspace& keyspace) {
+  using Upkeep = FeedRecorder::Upkeep;
+  if (keyspace.is_over_budget() || keyspace.failed()) return;
+  Upkeep upkeep = Upkeep::kNone;
+  if (decoded_operation_.type == OperationType::kAdvanceClock)
+    upkeep = decoded_operation_.disk_state == DiskSpaceState::kHasRoom ? Upkeep::kTick
+                                                                       : Upkeep::kTickOnLowDisk;
+  keyspace.add_written_bytes(feed_recorder_.size_bytes());  // this limits the size of a batch
+  if (!feed_recorder_.end_entry(keyspace.unbudgeted_rows(), state_.rules.feed, state_.time_ms,
+                                upkeep))
+    keyspace.mark_read_failed();
 }
 
 inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& outcome,

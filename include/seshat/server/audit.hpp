@@ -48,7 +48,7 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
   constexpr auto kAuditedCommands = std::to_array<std::string_view>(
       {"flushall", "flushdb", "swapdb", "function|flush", "acl|setuser", "acl|deluser", "acl|load",
        "config|set", "seshat.budget|set", "seshat.budget|del", "seshat.events|set",
-       "seshat.events|del"});
+       "seshat.events|del", "seshat.feed|set", "seshat.feed|del"});
   // The subcommands of the kind kRequest that are not logged.
   constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
                                                 "read",   "done",  "end", "history"};

@@ -97,10 +97,15 @@ struct Session {
   bool skips_next_reply = false;                   // set by CLIENT REPLY SKIP
   std::uint64_t next_trace_id = 0;  // id that SESHAT.TRACE NEXT reserved for the next request, or 0
   TraceHandle current_trace;        // trace of the request that is being executed
-  bool wants_rdb_only = false;      // REPLCONF rdb-only 1: SYNC sends only an RDB file
-  Subscriber subscriber;            // the client's Pub/Sub subscriptions
-  bool can_subscribe = true;        // false for in-process clients, which can't receive messages
-  ClientTracking tracking;          // state of CLIENT TRACKING
+  // What the client has said with REPLCONF.
+  struct Replica {
+    bool wants_rdb_only = false;  // SYNC sends only an RDB file
+    std::optional<int> valkey_major_version = {};
+    std::optional<std::uint64_t> acknowledged_offset = {};
+  } replica = {};
+  Subscriber subscriber;      // the client's Pub/Sub subscriptions
+  bool can_subscribe = true;  // false for in-process clients, which can't receive messages
+  ClientTracking tracking;    // state of CLIENT TRACKING
   struct BufferSizes {
     std::size_t input_bytes = 0;
     std::size_t unsent_bytes = 0;

@@ -22,7 +22,7 @@ from resp import CLOSED, END, Connection, encode, plain
 from .inputs import Inputs, fill
 
 # It is their purpose to end or delay something.
-LEFT_OUT = {"shutdown", "quit", "sync", "client|kill", "client|pause", "seshat.leave", "seshat.transfer-leader", "seshat.reshard",
+LEFT_OUT = {"shutdown", "quit", "sync", "psync", "replconf", "client|kill", "client|pause", "seshat.leave", "seshat.transfer-leader", "seshat.reshard",
             "seshat.move", "seshat.import|apply"}  # fmt: skip
 MOST_TIMES_MEDIAN = 10
 LOWEST_LIMIT = "--limits.max_steps_per_write=10000000"

@@ -4,33 +4,14 @@
 #include <string_view>
 
 #include "seshat/add_ons/budgets/victims.hpp"
-#include "seshat/server/connection.hpp"
 #include "support/catch.hpp"
-#include "support/fixed_server.hpp"
-#include "support/machine_store.hpp"
+#include "support/machine_node.hpp"
 
 namespace seshat::budgets_test {
 namespace {
 
-class Node final : ConnectionHost, Waiter {
+class Node final : public tests::MachineNode, Waiter {
  public:
-  // Returns the reply, with spaces for line ends.
-  std::string ask(std::string_view line) {
-    std::string input = std::string(line) + "\r\n";
-    do {
-      input.erase(0, client_.process_input(input));
-    } while (db.commit() != 0);
-    std::string bytes;
-    client_.take_output(bytes);
-    std::erase(bytes, '\n');
-    std::ranges::replace(bytes, '\r', ' ');
-    return bytes.substr(0, bytes.size() - 1);
-  }
-  void ok(std::string_view line) {
-    const std::string reply = ask(line);
-    INFO(line.substr(0, 80) << ": " << reply);
-    REQUIRE_FALSE(reply.starts_with('-'));
-  }
   void fill(std::string_view prefix, int count, std::string_view options = "") {
     for (int i = 0; i < count; ++i, db.time_ms += 100)
       ok("SET " + std::string(prefix) + std::to_string(i) + " " + std::string(1000, 'v') + " " +
@@ -84,20 +65,11 @@ class Node final : ConnectionHost, Waiter {
     return size;
   }
 
-  tests::MachineStore db;
-
  private:
-  [[nodiscard]] ReplicatedStore& store() override { return db; }
-  [[nodiscard]] ServerControl& control() override { return server_; }
-  [[nodiscard]] const kv::Limits& limits() const override { return limits_; }
-  void schedule_connection(std::uint64_t) override {}
   void on_done(const Outcome& outcome) override { CHECK(outcome.reply == "+OK\r\n"); }
   void on_read_allowed() override {}
   void on_failed(Refusal) override { FAIL("refused"); }
 
-  tests::FixedServer server_;
-  kv::Limits limits_;
-  Connection client_{*this, resp::Limits{}, Session{}};
   std::uint64_t position_ = 0;
 };
 

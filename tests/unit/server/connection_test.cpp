@@ -1372,12 +1372,11 @@ TEST_CASE("SYNC sends an RDB file between two marks, and ends the connection", "
   CHECK(client.connection.is_closing());
 }
 
-TEST_CASE("a Redis server can't become a replica", "[connection]") {
+TEST_CASE("a replica gets no copy without the writes that follow it", "[connection]") {
   Administrator client;
   client.send("REPLCONF listening-port 6380\r\nREPLCONF capa eof capa psync2\r\nSYNC\r\n");
   const std::string got = client.got();
-  CHECK_THAT(got, StartsWith("-ERR a node of Seshat can't have replicas"));
-  CHECK_THAT(got, ContainsSubstring("\r\n+OK\r\n-ERR a node of Seshat can't have replicas"));
+  CHECK_THAT(got, StartsWith("+OK\r\n+OK\r\n-ERR a replica must use PSYNC"));
   CHECK(client.host.fixed_server.backups.to_begin.empty());
 }
 

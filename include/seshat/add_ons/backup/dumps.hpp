@@ -388,20 +388,24 @@ inline void dump_hash(const ReadCall& call, CollectionReader& reader, std::strin
   });
 }
 
-// Writes the stream at args[1] to `payload` in RDB format. Returns false if the stream's contents
-// can't be encoded.
+// Writes a stream to `payload` in RDB format, and stops after `max_bytes`. Returns false if the
+// stream's contents can't be encoded.
+inline bool encode_stream(collections::Stream& stream, std::uint64_t now_ms, std::uint64_t max_bytes,
+                          std::string& payload) {
+  payload.assign(1, static_cast<char>(backup::kRdbTypeStreamRedis7));
+  backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream.length(), now_ms, payload);
+  bool is_valid = true;
+  (void)stream_items::visit_backup_items(stream, 0, [&](std::string_view item) {
+    is_valid = writer.add(item, payload);
+    return is_valid && payload.size() <= max_bytes;
+  });
+  return payload.size() > max_bytes || (is_valid && writer.finish(payload));
+}
+
 inline bool dump_stream(const ReadCall& call, CollectionReader& reader, std::string& payload) {
   collections::Stream* stream = reader.open<ValueType::kStream>(call.args[1]);
-  if (stream == nullptr) return true;
-  payload.assign(1, static_cast<char>(backup::kRdbTypeStreamRedis7));
-  backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream->length(),
-                                 call.expiry_check_times().latest_time_ms(), payload);
-  bool is_valid = true;
-  (void)stream_items::visit_backup_items(*stream, 0, [&](std::string_view item) {
-    is_valid = writer.add(item, payload);
-    return is_valid && payload.size() <= call.budget.max_memory_bytes;
-  });
-  return payload.size() > call.budget.max_memory_bytes || (is_valid && writer.finish(payload));
+  return stream == nullptr || encode_stream(*stream, call.expiry_check_times().latest_time_ms(),
+                                            call.budget.max_memory_bytes, payload);
 }
 
 inline Lookup dump(const ReadCall& call, resp::Writer& reply) {
@@ -574,6 +578,18 @@ inline void xrestore(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
+// Adds a whole stream to the feed. Only RESTORE can make a deleted entry pending. The client's
+// payload may have a format that only Redis or only Valkey reads.
+inline void add_stream_to_feed(const WriteCall& call, collections::Stream& stream,
+                               std::optional<std::uint64_t> expires_at_ms) {
+  std::string payload;
+  if (!encode_stream(stream, call.keyspace->now_ms(), Budget::kUnlimited, payload))
+    return call.keyspace->feed()->add_gap();
+  dump_payloads::append_footer(payload);
+  call.keyspace->add_to_feed({"RESTORE", call.args[1], std::to_string(expires_at_ms.value_or(0)),
+                              payload, "REPLACE", "ABSTTL"});
+}
+
 inline void restore_stream(WriteCall& call, backup::RdbElementReader& element_reader,
                            std::optional<std::uint64_t> expires_at_ms) {
   WritableCollection<ValueType::kStream> stream(
@@ -583,7 +599,10 @@ inline void restore_stream(WriteCall& call, backup::RdbElementReader& element_re
     (void)stream_items::restore_backup_item(*stream, element.name, call.keyspace->now_ms());
   }
   stream.set_expiry_time_ms(expires_at_ms);
+  FeedRecorder* const feed = call.keyspace->feed();
+  if (feed != nullptr) feed->rule = kFeedByHandler;
   stream.save();
+  if (feed != nullptr) add_stream_to_feed(call, *stream, expires_at_ms);
 }
 
 // Decodes the value of a DUMP payload, and stores it under the key that RESTORE names.
@@ -675,13 +694,13 @@ inline constexpr auto kDumpRestoreCommands = with_default_docs_group("generic", 
      .keys = {1, 1, 1, "RO access"}, .since = "2.6.0",
      .complexity = "O(N) where N is the size of the value",
      .summary = "Returns a value as bytes for RESTORE, in the format of Redis", .syntax = "key"},
-    {.name = "restore", .write = &restore, .arity = -4,
+    {.name = "restore", .write = &restore, .feed = kFeedResult, .arity = -4,
      .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "OW update"},
      .since = "2.6.0", .complexity = "O(N) where N is the size of the value",
      .summary = "Creates a key from the bytes that DUMP has returned",
      .syntax = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
          "seconds] [FREQ@5.0.0 frequency=integer]"},
-    {.name = "seshat.xrestore", .write = &xrestore, .arity = -3,
+    {.name = "seshat.xrestore", .write = &xrestore, .feed = kFeedResult, .arity = -3,
      .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "RW update"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of parts",
      .summary = "Adds entries, groups and consumers from a backup to a stream",

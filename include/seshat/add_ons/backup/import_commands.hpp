@@ -149,14 +149,14 @@ inline constexpr std::uint32_t kImportCommandFlags = kAdmin | kNoScript | kNoMul
 
 // clang-format off
 inline constexpr auto kImportSubcommands = with_default_docs_group("server", std::to_array<Command>({
-    {.name = "seshat.import|apply", .write = &apply_multi_database_batch, .arity = -5,
-     .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.0.0",
+    {.name = "seshat.import|apply", .write = &apply_multi_database_batch, .feed = kFeedByHandler,
+     .arity = -5, .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.0.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies a batch of `seshat import --follow` once",
      .syntax = "slot expected-mark next-mark [(command: db count word ...) ...]",
      .find_refusal = &find_batch_refusal, .access_scope = AccessScope::kSlot},
-    {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .arity = -6,
-     .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.1.0",
+    {.name = "seshat.import|applydb", .write = &apply_single_database_batch, .feed = kFeedByHandler,
+     .arity = -6, .flags = kImportCommandFlags | kDenyOom | kChecksOwnSizes, .since = "1.1.0",
      .complexity = "O(N) where N is the number of commands",
      .summary = "Applies such a batch to one database, while clients use the others",
      .syntax = "slot expected-mark next-mark database [(command: db count word ...) ...]",

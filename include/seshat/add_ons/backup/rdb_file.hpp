@@ -336,16 +336,26 @@ class RdbReader final : public RecordSource {
   bool has_read_eof_opcode_ = false;
 };
 
+struct RdbWriterOptions {
+  // Valkey 9 has its own format for hash fields that expire, and Redis can't read that.
+  bool is_for_valkey = false;
+  // A server with fewer databases refuses the file, unless this is at most the usual 16.
+  std::uint32_t needed_database_count = 0;
+};
+
 class RdbWriter final : public RecordSink {
  public:
+  using Options = RdbWriterOptions;
   using WriteCallback = std::function<Result<void>(std::string_view bytes)>;
 
-  RdbWriter(const BackupInfo& info, WriteCallback write)
+  RdbWriter(const BackupInfo& info, WriteCallback write, Options options = {})
       : write_callback_(std::move(write)),
-        buffer_("REDIS0010"),
+        buffer_(options.is_for_valkey ? "VALKEY080" : "REDIS0010"),
+        is_for_valkey_(options.is_for_valkey),
         backup_taken_at_ms_(info.taken_at_ms) {
     append_aux_field("seshat-ver", info.server_version);
     append_aux_field("ctime", std::to_string(info.taken_at_ms / 1000));
+    if (options.needed_database_count > 16) select_database(options.needed_database_count - 1);
   }
 
   [[nodiscard]] Result<void> add(const Record& record) override {
@@ -380,19 +390,26 @@ class RdbWriter final : public RecordSink {
  private:
   static constexpr std::size_t kBufferSizeBytes = 65'536;
 
+  static constexpr char kValkeyExpiringHashType = 22;
+
+  void select_database(std::uint32_t database) {
+    current_database_ = database;
+    buffer_ += '\xfe';
+    append_rdb_length(database, buffer_);
+  }
+  [[nodiscard]] bool needs_valkey_format(const Record& record) const {
+    return is_for_valkey_ && record.type == RecordType::kExpiringHash;
+  }
+
   // Writes the expiry time, type and name of a key. If the database has changed, its number is
   // written first.
   void begin_key(const Record& record) {
-    if (current_database_ != record.database) {
-      current_database_ = record.database;
-      buffer_ += '\xfe';
-      append_rdb_length(record.database, buffer_);
-    }
+    if (current_database_ != record.database) select_database(record.database);
     if (record.expires_at_ms) {
       buffer_ += '\xfc';
       append_little_endian(buffer_, std::min(*record.expires_at_ms, kLatestExpiryMs), 8);
     }
-    buffer_ += rdb_type_byte(record.type);
+    buffer_ += needs_valkey_format(record) ? kValkeyExpiringHashType : rdb_type_byte(record.type);
     append_rdb_string(record.key, buffer_);
   }
 
@@ -400,14 +417,18 @@ class RdbWriter final : public RecordSink {
   // total number of elements, because RDB stores that count before the elements.
   [[nodiscard]] Result<void> add_elements(const Record& record) {
     ElementReader elements(record);
+    const RecordType type = needs_valkey_format(record) ? RecordType::kHash : record.type;
     if (!record.is_continuation()) {
       begin_key(record);
       elements_left_ = elements.total_elements();
-      append_rdb_collection_header(record.type, elements.total_elements(), buffer_);
+      append_rdb_collection_header(type, elements.total_elements(), buffer_);
     }
     for (Element element; elements.next(element); --elements_left_) {
       if (elements_left_ == 0) return Error{"a key has more elements than its first record says"};
-      append_rdb_element(record.type, element, buffer_);
+      append_rdb_element(type, element, buffer_);
+      if (needs_valkey_format(record))
+        append_little_endian(buffer_, element.expires_at_ms != 0 ? element.expires_at_ms : ~0ULL,
+                             8);
     }
     if (elements.is_damaged()) return Error{"a record is damaged"};
     return {};
@@ -452,6 +473,7 @@ class RdbWriter final : public RecordSink {
 
   WriteCallback write_callback_;
   std::string buffer_;
+  const bool is_for_valkey_;
   std::uint64_t checksum_ = 0;  // CRC-64 of all flushed bytes
   std::optional<std::uint32_t> current_database_;
   std::uint64_t elements_left_ = 0;               // elements still expected for the current key

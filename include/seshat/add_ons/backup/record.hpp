@@ -120,6 +120,10 @@ struct BackupInfo {
   bool is_database_0_unsharded = false;
   bool has_databases_above_15 = false;
   std::string history = {};  // only in regular backups, since 2.0: see cluster/history.hpp
+  // Where the feed continues the backup (format/feed.hpp). Files do not store these two. The id is 0
+  // if there is no such place.
+  std::uint64_t feed_id = 0;
+  std::uint64_t feed_offset = 0;
 
   friend bool operator==(const BackupInfo&, const BackupInfo&) = default;
 };

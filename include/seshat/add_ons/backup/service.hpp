@@ -89,6 +89,9 @@ class BackupRecordReader {
     info.last_included_term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
+    // A backup lacks expired keys, but an import may extend their life.
+    if (!state->is_importing) info.feed_id = state->rules.feed.id;
+    info.feed_offset = state->rules.feed.end_offset;
     databases_.for_each([&](std::uint32_t database, const DatabaseState& database_state) {
       if (database >= kStandardDatabaseCount && database_state.key_count != 0)
         info.has_databases_above_15 = true;

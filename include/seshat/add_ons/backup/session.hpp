@@ -41,12 +41,15 @@ namespace seshat::backup_commands {
 // Converts the records of a backup to the bytes that SYNC sends.
 class SyncRdbEncoder {
  public:
-  explicit SyncRdbEncoder(const backup::BackupInfo& info)
+  explicit SyncRdbEncoder(const backup::BackupInfo& info, backup::RdbWriter::Options options = {})
       : pending_output_("$EOF:" + eof_marker_ + "\r\n"),
-        rdb_writer_(info, [this](std::string_view bytes) {
-          pending_output_ += bytes;
-          return Result<void>();
-        }) {}
+        rdb_writer_(
+            info,
+            [this](std::string_view bytes) {
+              pending_output_ += bytes;
+              return Result<void>();
+            },
+            options) {}
   SyncRdbEncoder(const SyncRdbEncoder&) = delete;
   SyncRdbEncoder& operator=(const SyncRdbEncoder&) = delete;
 
@@ -220,13 +223,12 @@ inline void run_backup_step(InFlightRequests& requests, const Command& command, 
       args[1], requests.add(&command, requests.host.limits().max_value_size_bytes));
 }
 
-// Handles SYNC. A Redis replica expects a stream of writes after the file. Seshat sends none, so the
-// replica would keep requesting full copies.
+// Handles SYNC. A Redis replica expects a stream of writes after the file. Only PSYNC sends that.
 inline void send_rdb_file(InFlightRequests& requests, const Command& command, Args /*args*/) {
-  if (requests.session.wants_rdb_only)
+  if (requests.session.replica.wants_rdb_only)
     return requests.add_on_state<BackupSession>().begin_rdb_transfer(requests.add(&command, 0));
   requests.reply_error(
-      "ERR a node of Seshat can't have replicas that are Redis servers; for a copy of its keys, "
+      "ERR a replica must use PSYNC, and needs SESHAT.FEED SET; for one copy of the keys, "
       "use redis-cli --rdb FILE of Redis 7, or seshat backup FILE.rdb");
 }
 
@@ -250,17 +252,24 @@ inline void last_save(const LocalCall& call) {
   call.reply().integer(backups_of(call.server).save_status().last_saved_at_secs);
 }
 
-// Handles REPLCONF. Accepts only the options that `redis-cli --rdb FILE` sends before SYNC. "capa
-// eof" means that the client accepts a file with an end marker instead of a length. "rdb-only 1"
-// means that the client wants only the RDB file.
+// Handles REPLCONF, which a replica sends before SYNC or PSYNC, and for acknowledgements. "rdb-only
+// 1" means that the client wants only the RDB file. Only Valkey sends "version".
 inline void replconf(const LocalCall& call) {
-  const Args options = call.args.subspan(1);
-  for (std::size_t i = 0; i + 1 < options.size(); i += 2) {
-    const bool is_rdb_only = equals_ignoring_case(options[i], "rdb-only");
-    if (!is_rdb_only && !equals_ignoring_case(options[i], "capa")) {
-      return call.reply().error("ERR a node of Seshat can't have replicas that are Redis servers");
+  Session::Replica& replica = call.session.replica;
+  for (std::size_t i = 1; i + 1 < call.args.size(); i += 2) {
+    const std::string option = to_lower(call.args[i].substr(0, 32));
+    const std::string_view value = call.args[i + 1];
+    if (option == "ack") {
+      replica.acknowledged_offset = parse_number<std::uint64_t>(value).value_or(0);
+      return;  // without a reply, as in Redis
     }
-    if (is_rdb_only) call.session.wants_rdb_only = options[i + 1] == "1";
+    if (option == "rdb-only") {
+      replica.wants_rdb_only = value == "1";
+    } else if (option == "version") {
+      replica.valkey_major_version = parse_number<int>(value.substr(0, value.find('.')));
+    } else if (option != "capa" && option != "listening-port" && option != "ip-address") {
+      return call.reply().error("ERR Unrecognized REPLCONF option: " + option);
+    }
   }
   call.reply().simple_string("OK");
 }
@@ -277,7 +286,7 @@ inline constexpr auto kCommands = std::to_array<Command>({
      .summary = "Returns when the last BGSAVE succeeded, in seconds since 1970"},
     {.name = "replconf", .local = &replconf, .arity = -1,
      .flags = kDangerous | kNoScript | kAdminCommandFlags | kAllowBusy, .group = "server",
-     .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC"},
+     .since = "3.0.0", .complexity = "O(1)", .summary = "Prepares SYNC and PSYNC"},
     {.name = "sync", .request = &send_rdb_file, .arity = 1,
      .flags = kAdmin | kDangerous | kNoScript | kNoMulti | kWaitsForEarlierReplies, .group = "server",
      .since = "1.0.0", .complexity = "O(N) where N is the number of keys",

@@ -19,6 +19,7 @@
 #include <vector>
 
 #include "seshat/add_ons/types/consumer_groups.hpp"
+#include "seshat/add_ons/types/stream_feed.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/kv/keyspace.hpp"
 
@@ -57,11 +58,12 @@ inline std::uint64_t count_needed_entries(Stream& stream, std::uint64_t count) {
 }
 
 // Removes the oldest entries in blocks, as MAXLEN ~ does. Returns how many events are lost.
-inline std::uint64_t trim(Stream& stream, std::uint64_t max_length) {
+inline std::uint64_t trim(Stream& stream, std::uint64_t max_length, const StreamFeed& feed) {
   if (stream.length() < max_length + std::min(max_length, Stream::kEntriesPerTrimBlock)) return 0;
   const std::uint64_t excess_count = stream.length() - max_length;
   const std::uint64_t lost_count = count_needed_entries(stream, excess_count);
   stream.erase_oldest(excess_count);
+  feed.add_trim(stream);
   return lost_count;
 }
 
@@ -73,16 +75,19 @@ inline std::uint64_t append(Keyspace& keyspace, const EventStream& settings,
   const auto expires_at_ms = value != nullptr ? value->expires_at_ms : std::nullopt;
   Stream stream(keyspace.rows(), value != nullptr ? value->data : "",
                 [&] { return keyspace.new_collection_id(settings.key); });
+  const StreamFeed feed{keyspace, settings.key};
   std::uint64_t lost_count = 0;
   for (const KeyEvent* event : events) {
     if (const std::optional<StreamId> next_id = next_stream_id(stream.metadata().last_id)) {
-      stream.append(std::max(*next_id, StreamId{keyspace.now_ms(), 0}),
-                    std::array<std::string_view, 4>{"event", event->name, "key", event->key});
+      const StreamId id = std::max(*next_id, StreamId{keyspace.now_ms(), 0});
+      const std::array<std::string_view, 4> fields{"event", event->name, "key", event->key};
+      stream.append(id, fields);
+      feed.add_entry(id, fields);
     } else {
       ++lost_count;
     }
   }
-  lost_count += trim(stream, settings.max_length);
+  lost_count += trim(stream, settings.max_length, feed);
   const std::string encoded_stream = stream.encoded();
   if (stream.failed()) keyspace.mark_read_failed();
   keyspace.set_event_names_for_command(std::array<std::string_view, 1>{"xadd"});

@@ -220,6 +220,7 @@ inline void load(WriteCall& call) {
   FunctionStore store(call.keyspace->rows());
   if (store.failed()) return call.keyspace->mark_read_failed();
   if (try_add_and_save_libraries(call, store, {*std::move(compiled)}, !options.empty(), "'")) {
+    call.keyspace->add_to_feed({"FUNCTION", "LOAD", "REPLACE", call.args.back()});
     call.reply.bulk(name);
   }
 }
@@ -232,6 +233,7 @@ inline void delete_library(WriteCall& call) {
   if (!store.erase_library(call.args[2]))
     return call.reply.error(format_error(ErrorCode::kLibraryNotFound));
   (void)store.save();
+  call.keyspace->add_to_feed({"FUNCTION", "DELETE", call.args[2]});
   call.reply.simple_string("OK");
 }
 
@@ -245,6 +247,7 @@ inline void flush(WriteCall& call) {
   if (store.failed()) return call.keyspace->mark_read_failed();
   store.erase_all();
   (void)store.save();
+  call.keyspace->add_to_feed({"FUNCTION", "FLUSH"});
   call.reply.simple_string("OK");
 }
 
@@ -276,6 +279,10 @@ inline void restore(WriteCall& call) {
   if (store.failed()) return call.keyspace->mark_read_failed();
   if (should_flush) store.erase_all();
   if (try_add_and_save_libraries(call, store, std::move(libraries), allows_replace, "")) {
+    // The payload may have a version that only Redis or only Valkey accepts.
+    std::string payload(*dump_payloads::verify_and_strip_footer(call.args[2]));
+    dump_payloads::append_footer(payload);
+    call.keyspace->add_to_feed({"FUNCTION", "RESTORE", payload, should_flush ? "FLUSH" : "REPLACE"});
     call.reply.simple_string("OK");
   }
 }
@@ -526,7 +533,7 @@ inline void fcall(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
-    {.name = "function|delete", .write = &delete_library, .arity = 3,
+    {.name = "function|delete", .write = &delete_library, .feed = kFeedByHandler, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .syntax = "library-name",
      .access_scope = AccessScope::kEverything,
@@ -534,7 +541,7 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
-    {.name = "function|flush", .write = &flush, .arity = -2,
+    {.name = "function|flush", .write = &flush, .feed = kFeedByHandler, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions deleted",
      .summary = "Deletes all libraries", .syntax = "[async: ASYNC | SYNC]",
@@ -546,12 +553,12 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
      .complexity = "O(N) where N is the number of functions",
      .summary = "Lists libraries and their functions",
      .syntax = "[LIBRARYNAME library-name-pattern] [WITHCODE]"},
-    {.name = "function|load", .write = &load, .arity = -3,
+    {.name = "function|load", .write = &load, .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the length of the code",
      .summary = "Stores a library of functions", .syntax = "[REPLACE] function-code",
      .access_scope = AccessScope::kEverything},
-    {.name = "function|restore", .write = &restore, .arity = -3,
+    {.name = "function|restore", .write = &restore, .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions on the payload",
      .summary = "Stores the libraries that FUNCTION DUMP has returned",
@@ -562,12 +569,13 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
 }));
 
 inline constexpr auto kCommands = with_default_docs_group("scripting", std::to_array<Command>({
-    {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
+    {.name = "fcall", .read = &try_fcall_as_read, .write = &fcall, .feed = kFeedByHandler,
+     .arity = -3,
      .flags = kWrite | kNoScript | kScripting, .keys = {0, 0, 0, "RW access update", 2},
      .since = "7.0.0", .complexity = "Depends on the function.", .summary = "Calls a function",
      .syntax = "function numkeys [key ...] [arg ...]"},
-    {.name = "fcall_ro", .read = &try_fcall_as_read, .write = &fcall, .arity = -3,
-     .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
+    {.name = "fcall_ro", .read = &try_fcall_as_read, .write = &fcall, .feed = kFeedByHandler,
+     .arity = -3, .flags = kReadOnly | kNoScript | kScripting, .keys = {0, 0, 0, "RO access", 2},
      .since = "7.0.0", .complexity = "Depends on the function.",
      .summary = "Calls a function that does not write",
      .syntax = "function numkeys [key ...] [arg ...]"},

@@ -58,6 +58,7 @@ inline void pop_from_first_nonempty_list(WriteCall& call, list_commands::ListEnd
     if (list.failed_to_open()) return;
     if (!list.key_existed()) continue;
     const auto popped = list_commands::pop_elements(call, *list, end, 1);
+    call.keyspace->add_to_feed({end == list_commands::ListEnd::kLeft ? "LPOP" : "RPOP", key});
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -76,6 +77,7 @@ inline void pop_from_first_nonempty_zset(WriteCall& call, bool pops_lowest) {
     if (set.failed_to_open()) return;
     if (!set.key_existed()) continue;
     const auto popped = sorted_set_commands::pop_members(call, *set, pops_lowest, 1);
+    call.keyspace->add_to_feed({pops_lowest ? "ZPOPMIN" : "ZPOPMAX", key});
     set.save();
     call.reply.array(3);
     call.reply.bulk(key);
@@ -144,35 +146,36 @@ inline void bzmpop(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<Command>({
-    {.name = "blmove", .write = &blmove, .arity = 6,
+    {.name = "blmove", .write = &blmove, .feed = kFeedByHandler, .arity = 6,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "6.2.0", .complexity = "O(1)",
      .summary = "Moves an element from one list to another; waits until there is one",
      .syntax = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT) "
          "timeout=double", .block_timeout_of = &timeout_from_last_arg},
-    {.name = "blmpop", .write = &blmpop, .arity = -5, .flags = kWrite | kReturnsValues,
-     .keys = {0, 0, 0, "RW access delete", 2}, .since = "7.0.0",
+    {.name = "blmpop", .write = &blmpop, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kReturnsValues, .keys = {0, 0, 0, "RW access delete", 2}, .since = "7.0.0",
      .complexity = "O(N+M) where N is the number of keys and M the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them; waits until "
          "there is one",
      .syntax = "timeout=double numkeys key ... (where: LEFT | RIGHT) [COUNT count]",
      .block_timeout_of = &timeout_from_first_arg},
-    {.name = "blpop", .write = &blpop, .arity = -3, .flags = kWrite | kReturnsValues,
-     .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
+    {.name = "blpop", .write = &blpop, .feed = kFeedByHandler, .arity = -3,
+     .flags = kWrite | kReturnsValues, .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the first element of a list and returns it; waits until there is one",
      .syntax = "key ... timeout=double", .block_timeout_of = &timeout_from_last_arg},
-    {.name = "brpop", .write = &brpop, .arity = -3, .flags = kWrite | kReturnsValues,
-     .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
+    {.name = "brpop", .write = &brpop, .feed = kFeedByHandler, .arity = -3,
+     .flags = kWrite | kReturnsValues, .keys = {1, -2, 1, "RW access delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Removes the last element of a list and returns it; waits until there is one",
      .syntax = "key ... timeout=double", .block_timeout_of = &timeout_from_last_arg},
-    {.name = "brpoplpush", .write = &brpoplpush, .arity = 4,
+    {.name = "brpoplpush", .write = &brpoplpush, .feed = kFeedByHandler, .arity = 4,
      .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "2.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one; waits until "
          "there is one", .syntax = "source destination timeout=double", .block_timeout_of = &timeout_from_last_arg},
-    {.name = "bzmpop", .write = &bzmpop, .arity = -5, .flags = kWrite | kReturnsValues,
+    {.name = "bzmpop", .write = &bzmpop, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kReturnsValues,
      .keys = {0, 0, 0, "RW access delete", 2}, .group = "sorted-set", .since = "7.0.0",
      .complexity = "O(K) + O(M log N) where K is the number of keys, N the size of the set and M "
          "the number of members returned",
@@ -180,13 +183,13 @@ inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<
          "returns them; waits until there is one",
      .syntax = "timeout=double numkeys key ... (where: MIN | MAX) [COUNT count]",
      .block_timeout_of = &timeout_from_first_arg},
-    {.name = "bzpopmax", .write = &bzpopmax, .arity = -3,
+    {.name = "bzpopmax", .write = &bzpopmax, .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Removes the member with the highest score and returns it; waits until there is "
          "one", .syntax = "key ... timeout=double", .block_timeout_of = &timeout_from_last_arg},
-    {.name = "bzpopmin", .write = &bzpopmin, .arity = -3,
+    {.name = "bzpopmin", .write = &bzpopmin, .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, -2, 1, "RW access delete"},
      .group = "sorted-set", .since = "5.0.0",
      .complexity = "O(log N) where N is the size of the set",

@@ -532,8 +532,8 @@ inline void geoadd(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("geo", std::to_array<Command>({
-    {.name = "geoadd", .write = &geoadd, .arity = -5, .flags = kWrite | kDenyOom,
-     .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
+    {.name = "geoadd", .write = &geoadd, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RW update"}, .since = "3.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
      .summary = "Adds members with their longitude and latitude, or moves them",
      .syntax = "key [condition@6.2.0: NX | XX] [change='CH'@6.2.0] (longitude_latitude_member: "
@@ -555,6 +555,7 @@ inline constexpr auto kCommands = with_default_docs_group("geo", std::to_array<C
      .resp2_conversion = Resp2Conversion::kNullArrays},
     {.name = "georadius",
      .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius, parse_georadius>,
+     .feed = kFeedResult,
      .arity = -6, .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RO access", 0, 0, 6},
      .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
@@ -572,7 +573,7 @@ inline constexpr auto kCommands = with_default_docs_group("geo", std::to_array<C
          "[WITHCOORD] [WITHDIST] [WITHHASH] [count: COUNT count [ANY@6.2.0]] [order: ASC | DESC]"},
     {.name = "georadiusbymember",
      .write = &bound_write_handler<run_search_as_write, SearchVariant::kRadius,
-     parse_georadiusbymember>, .arity = -5, .flags = kWrite | kDenyOom,
+     parse_georadiusbymember>, .feed = kFeedResult, .arity = -5, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 5}, .since = "3.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Finds or stores the members within a distance from another member",
@@ -599,8 +600,8 @@ inline constexpr auto kCommands = with_default_docs_group("geo", std::to_array<C
          "COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]"},
     {.name = "geosearchstore",
      .write = &bound_write_handler<run_search_as_write, SearchVariant::kSearchStore,
-     parse_geosearch>, .arity = -8, .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"},
-     .since = "6.2.0",
+     parse_geosearch>, .feed = kFeedResult, .arity = -8, .flags = kWrite | kDenyOom,
+     .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
      .complexity = "O(M + log N) where N is the size of the set and M the number of members near "
          "the area", .summary = "Stores the members within a circle or a box",
      .syntax = "destination source (from: FROMMEMBER member | (FROMLONLAT longitude_latitude: "

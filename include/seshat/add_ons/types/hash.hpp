@@ -24,6 +24,16 @@ namespace seshat::hash_commands {
 
 using WritableHash = WritableCollection<ValueType::kHash>;
 
+// Sets a field as Hash::put() does, and adds the result to the feed.
+inline void put_field(const WriteCall& call, Hash& hash, std::string_view field,
+                      std::string_view value) {
+  hash.put(field, value);
+  if (call.keyspace->feed() == nullptr) return;
+  call.keyspace->add_to_feed({"HSET", call.args[1], field, value});
+  if (const auto expires_at_ms = hash.field_expires_at_ms(field))
+    call.keyspace->feed_of(call.args[1]).add_field_expiry(field, expires_at_ms);
+}
+
 enum class RequestedHashParts : std::uint8_t { kFields, kValues, kBoth };
 
 // Implements HKEYS, HVALS and HGETALL.
@@ -136,7 +146,7 @@ inline void hsetnx(WriteCall& call) {
   const bool is_new = !hash->find(call.args[2]).found;
   call.reply.integer(is_new ? 1 : 0);
   if (!is_new) return;
-  hash->put(call.args[2], call.args[3]);
+  put_field(call, *hash, call.args[2], call.args[3]);
   hash.save();
 }
 
@@ -151,7 +161,7 @@ inline void hincrby(WriteCall& call) {
   if (__builtin_add_overflow(*old_value, *increment, &new_value)) {
     return call.reply.error("ERR increment or decrement would overflow");
   }
-  hash->put(call.args[2], std::to_string(new_value));
+  put_field(call, *hash, call.args[2], std::to_string(new_value));
   hash.save();
   call.reply.integer(new_value);
 }
@@ -171,7 +181,7 @@ inline void hincrbyfloat(WriteCall& call) {
   const std::optional<Decimal> new_value = checked_sum(*old_value, *increment);
   if (!new_value) return call.reply.error("ERR increment would produce NaN or Infinity");
   const std::string new_text = new_value->to_string();
-  hash->put(call.args[2], new_text);
+  put_field(call, *hash, call.args[2], new_text);
   hash.save();
   call.reply.bulk(new_text);
 }
@@ -180,7 +190,7 @@ inline void hincrbyfloat(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("hash", std::to_array<Command>({
-    {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .arity = -3,
+    {.name = "hdel", .write = &erase_elements<ValueType::kHash>, .feed = kFeedCommand, .arity = -3,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Removes fields from a hash",
      .syntax = "key field ..."},
@@ -194,10 +204,12 @@ inline constexpr auto kCommands = with_default_docs_group("hash", std::to_array<
      .arity = 2, .flags = kReadOnly | kReturnsValues, .keys = {1, 1, 1, "RO access"},
      .since = "2.0.0", .complexity = "O(N) where N is the size of the hash",
      .summary = "Gets all fields of a hash and their values", .syntax = "key"},
-    {.name = "hincrby", .write = &hincrby, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+    {.name = "hincrby", .write = &hincrby, .feed = kFeedByHandler, .arity = 4,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Adds to the number in a field", .syntax = "key field increment"},
-    {.name = "hincrbyfloat", .write = &hincrbyfloat, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+    {.name = "hincrbyfloat", .write = &hincrbyfloat, .feed = kFeedByHandler, .arity = 4,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW access update"}, .since = "2.6.0", .complexity = "O(1)",
      .summary = "Adds to the floating-point number in a field",
      .syntax = "key field increment=double"},
@@ -212,8 +224,8 @@ inline constexpr auto kCommands = with_default_docs_group("hash", std::to_array<
      .keys = {1, 1, 1, "RO access"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Gets the values of fields",
      .syntax = "key field ..."},
-    {.name = "hmset", .write = &hmset, .arity = -4, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
+    {.name = "hmset", .write = &hmset, .feed = kFeedCommand, .arity = -4,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields", .summary = "Sets the values of fields",
      .syntax = "key (field_value: field value) ..."},
     {.name = "hrandfield", .read = &hrandfield, .arity = -2, .flags = kReadOnly | kReturnsValues,
@@ -225,12 +237,13 @@ inline constexpr auto kCommands = with_default_docs_group("hash", std::to_array<
      .keys = {1, 1, 1, "RO access"}, .since = "2.8.0", .complexity = "O(1) for each call",
      .summary = "Lists the fields of a hash in several steps",
      .syntax = "key cursor [MATCH pattern] [COUNT count] [NOVALUES]"},
-    {.name = "hset", .write = &hset, .arity = -4, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
+    {.name = "hset", .write = &hset, .feed = kFeedCommand, .arity = -4,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "2.0.0",
      .complexity = "O(N) where N is the number of fields",
      .summary = "Sets the values of fields and counts the new ones",
      .syntax = "key (field_value: field value) ..."},
-    {.name = "hsetnx", .write = &hsetnx, .arity = 4, .flags = kWrite | kDenyOom | kFast,
+    {.name = "hsetnx", .write = &hsetnx, .feed = kFeedByHandler, .arity = 4,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Sets the value of a field that does not exist", .syntax = "key field value"},
     {.name = "hstrlen", .read = &hstrlen, .arity = 3, .flags = kReadOnly | kFast,

@@ -152,7 +152,7 @@ inline Lookup reply_field_expiries(const ReadCall& call, resp::Writer& reply, Ti
 class FieldExpiryUpdate {
  public:
   FieldExpiryUpdate(WriteCall& call, WritableHash& hash, std::optional<std::uint64_t> expires_at_ms)
-      : keyspace_(*call.keyspace), hash_(hash), expires_at_ms_(expires_at_ms) {}
+      : keyspace_(*call.keyspace), key_(call.args[1]), hash_(hash), expires_at_ms_(expires_at_ms) {}
 
   [[nodiscard]] bool is_expiry_in_past() const {
     return expires_at_ms_ && *expires_at_ms_ <= keyspace_.expiry_cutoff_ms();
@@ -165,9 +165,14 @@ class FieldExpiryUpdate {
   int apply_to_field(std::string_view field) {
     if (!expires_at_ms_ && !hash_->field_expires_at_ms(field)) return kNoExpiryCode;
     has_hash_changed_ = true;
-    is_expiry_in_past() ? (void)hash_->erase_many({&field, 1})
-                        : hash_->set_field_expiry(field, expires_at_ms_);
-    return is_expiry_in_past() ? kFieldDeletedCode : 1;
+    if (is_expiry_in_past()) {
+      (void)hash_->erase_many({&field, 1});
+      keyspace_.add_to_feed({"HDEL", key_, field});
+      return kFieldDeletedCode;
+    }
+    hash_->set_field_expiry(field, expires_at_ms_);
+    if (keyspace_.feed() != nullptr) keyspace_.feed_of(key_).add_field_expiry(field, expires_at_ms_);
+    return 1;
   }
   // Sets the name of the keyspace event, and stores the hash if it has changed.
   void save_hash_if_changed() {
@@ -177,6 +182,7 @@ class FieldExpiryUpdate {
 
  private:
   Keyspace& keyspace_;
+  const std::string_view key_;
   WritableHash& hash_;
   const std::optional<std::uint64_t> expires_at_ms_;
   bool has_hash_changed_ = false;
@@ -281,7 +287,7 @@ inline void hsetex(WriteCall& call) {
   FieldExpiryUpdate expiry_update(call, hash, options->expires_at_ms);
   for (std::size_t i = 0; i < field_value_pairs.size(); i += 2) {
     if (!expiry_update.is_expiry_in_past())
-      hash->put(field_value_pairs[i], field_value_pairs[i + 1]);
+      put_field(call, *hash, field_value_pairs[i], field_value_pairs[i + 1]);
     if (!options->has_persist_or_keepttl) expiry_update.apply_to_field(field_value_pairs[i]);
   }
   call.keyspace->set_write_event_names(
@@ -295,6 +301,7 @@ inline void hsetex(WriteCall& call) {
 // clang-format off
 inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std::to_array<Command>({
     {.name = "hexpire", .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kSeconds>,
+     .feed = kFeedByHandler,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
@@ -302,7 +309,8 @@ inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std:
      .syntax = "key seconds [condition: NX | XX | GT | LT] (FIELDS fields: numfields field "
          "...)"},
     {.name = "hexpireat",
-     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtSeconds>, .arity = -6,
+     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtSeconds>,
+     .feed = kFeedByHandler, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in seconds since 1970",
@@ -314,24 +322,27 @@ inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std:
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns when fields expire, in seconds since 1970",
      .syntax = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hgetdel", .write = &hgetdel, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
+    {.name = "hgetdel", .write = &hgetdel, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Gets the values of fields and deletes them",
      .syntax = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hgetex", .write = &hgetex, .arity = -5, .flags = kWrite | kFast | kReturnsValues,
+    {.name = "hgetex", .write = &hgetex, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access update"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Gets the values of fields and sets when they expire",
      .syntax = "key [expiration: EX seconds | PX milliseconds | EXAT unix-time-seconds | "
          "PXAT unix-time-milliseconds | PERSIST] (FIELDS fields: numfields field ...)"},
-    {.name = "hpersist", .write = &hpersist, .arity = -5, .flags = kWrite | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
+    {.name = "hpersist", .write = &hpersist, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Removes the time to live of fields",
      .syntax = "key (FIELDS fields: numfields field ...)"},
     {.name = "hpexpire",
-     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kMilliseconds>, .arity = -6,
+     .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kMilliseconds>,
+     .feed = kFeedByHandler, .arity = -6,
      .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets when fields expire, in milliseconds from now",
@@ -339,6 +350,7 @@ inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std:
          "field ...)"},
     {.name = "hpexpireat",
      .write = &bound_write_handler<hexpire, ExpireTimeArgument::Kind::kAtMilliseconds>,
+     .feed = kFeedByHandler,
      .arity = -6, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"},
      .since = "7.4.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
@@ -356,8 +368,8 @@ inline constexpr auto kHashExpiryCommands = with_default_docs_group("hash", std:
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Returns the time to live of fields in milliseconds",
      .syntax = "key (FIELDS fields: numfields field ...)"},
-    {.name = "hsetex", .write = &hsetex, .arity = -6, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "8.0.0",
+    {.name = "hsetex", .write = &hsetex, .feed = kFeedByHandler, .arity = -6,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "8.0.0",
      .complexity = "O(N log M) where N is the number of fields and M the size of the hash",
      .summary = "Sets the values of fields and when they expire",
      .syntax = "key [condition: FNX | FXX] [expiration: EX seconds | PX milliseconds | EXAT "

@@ -580,7 +580,8 @@ inline void pfdebug(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("hyperloglog", std::to_array<Command>({
-    {.name = "pfadd", .write = &pfadd, .arity = -2, .flags = kWrite | kDenyOom | kFast,
+    {.name = "pfadd", .write = &pfadd, .feed = kFeedCommand, .arity = -2,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW insert"}, .since = "2.8.9", .complexity = "O(1) for each element",
      .summary = "Adds elements to a HyperLogLog, which estimates how many different ones there are",
      .syntax = "key [element ...]"},
@@ -589,12 +590,13 @@ inline constexpr auto kCommands = with_default_docs_group("hyperloglog", std::to
      .complexity = "O(N) where N is the number of keys",
      .summary = "Estimates how many different elements were added to HyperLogLogs",
      .syntax = "key ..."},
-    {.name = "pfdebug", .write = &pfdebug, .arity = 3, .flags = kWrite | kDenyOom | kAdmin,
+    {.name = "pfdebug", .write = &pfdebug, .feed = kFeedResult, .arity = 3,
+     .flags = kWrite | kDenyOom | kAdmin,
      .keys = {2, 2, 1, "RW access"}, .since = "2.8.9", .complexity = "O(1)",
      .summary = "Shows the registers of a HyperLogLog (GETREG, DECODE) or its encoding (ENCODING), "
          "or makes it dense (TODENSE)", .syntax = "subcommand key"},
-    {.name = "pfmerge", .write = &pfmerge, .arity = -2, .flags = kWrite | kDenyOom,
-     .keys = {1, -1, 1, "RW access insert"}, .since = "2.8.9",
+    {.name = "pfmerge", .write = &pfmerge, .feed = kFeedResult, .arity = -2,
+     .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "RW access insert"}, .since = "2.8.9",
      .complexity = "O(N) where N is the number of keys",
      .summary = "Adds to a HyperLogLog everything that was added to others",
      .syntax = "destkey=key [sourcekey=key ...]"},

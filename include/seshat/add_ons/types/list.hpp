@@ -112,6 +112,9 @@ inline void move_element_between_lists(WriteCall& call, ListEnd source_end, List
     push_element(*target_list, target_end, moved_element);
     target_list.save();
   }
+  const auto name_of_end = [](ListEnd end) { return end == ListEnd::kLeft ? "LEFT" : "RIGHT"; };
+  call.keyspace->add_to_feed(
+      {"LMOVE", call.args[1], call.args[2], name_of_end(source_end), name_of_end(target_end)});
   source_list.save();
   call.reply.bulk(moved_element);
 }
@@ -128,6 +131,8 @@ inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
     if (list.failed_to_open()) return;
     if (!list.key_existed()) continue;
     const auto popped = pop_elements(call, *list, end, pop_arguments->count);
+    call.keyspace->add_to_feed(
+        {end == ListEnd::kLeft ? "LPOP" : "RPOP", key, std::to_string(popped.size())});
     list.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -349,24 +354,26 @@ inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(log N) where N is the size of the list",
      .summary = "Gets an element by its position", .syntax = "key index"},
-    {.name = "linsert", .write = &linsert, .arity = 5, .flags = kWrite | kDenyOom,
-     .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
+    {.name = "linsert", .write = &linsert, .feed = kFeedCommand, .arity = 5,
+     .flags = kWrite | kDenyOom, .keys = {1, 1, 1, "RW insert"}, .since = "2.2.0",
      .complexity = "O(N) where N is the position of the pivot",
      .summary = "Inserts an element before or after another one",
      .syntax = "key (where: BEFORE | AFTER) pivot element"},
     {.name = "llen", .read = &reply_collection_size<ValueType::kList>, .arity = 2,
      .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Counts the elements of a list", .syntax = "key"},
-    {.name = "lmove", .write = &lmove, .arity = 5, .flags = kWrite | kDenyOom | kReturnsValues,
+    {.name = "lmove", .write = &lmove, .feed = kFeedByHandler, .arity = 5,
+     .flags = kWrite | kDenyOom | kReturnsValues,
      .keys = {1, 2, 1, "RW access delete"}, .since = "6.2.0", .complexity = "O(1)",
      .summary = "Moves an element from one list to another and returns it",
      .syntax = "source destination (wherefrom: LEFT | RIGHT) (whereto: LEFT | RIGHT)"},
-    {.name = "lmpop", .write = &lmpop, .arity = -4, .flags = kWrite | kReturnsValues,
-     .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
+    {.name = "lmpop", .write = &lmpop, .feed = kFeedByHandler, .arity = -4,
+     .flags = kWrite | kReturnsValues, .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
      .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes elements from the first list that has any, and returns them",
      .syntax = "numkeys key ... (where: LEFT | RIGHT) [COUNT count]"},
-    {.name = "lpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kLeft>, .arity = -2,
+    {.name = "lpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kLeft>,
+     .feed = kFeedCommand, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the first elements of a list and returns them",
@@ -377,11 +384,13 @@ inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<
      .syntax = "key element [RANK rank] [COUNT num-matches] [MAXLEN len]"},
     {.name = "lpush",
      .write = &bound_write_handler<push_and_reply, ListEnd::kLeft, MissingKeyPolicy::kCreate>,
+     .feed = kFeedCommand,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list", .syntax = "key element ..."},
     {.name = "lpushx",
      .write = &bound_write_handler<push_and_reply, ListEnd::kLeft, MissingKeyPolicy::kIgnore>,
+     .feed = kFeedCommand,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "2.2.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Inserts elements at the beginning of a list that exists",
@@ -390,35 +399,41 @@ inline constexpr auto kCommands = with_default_docs_group("list", std::to_array<
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of elements returned",
      .summary = "Gets the elements between two positions", .syntax = "key start stop"},
-    {.name = "lrem", .write = &lrem, .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+    {.name = "lrem", .write = &lrem, .feed = kFeedCommand, .arity = 4, .flags = kWrite,
+     .keys = {1, 1, 1, "RW delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the size of the list",
      .summary = "Removes elements with a value", .syntax = "key count element"},
-    {.name = "lset", .write = &lset, .arity = 4, .flags = kWrite | kDenyOom,
+    {.name = "lset", .write = &lset, .feed = kFeedCommand, .arity = 4, .flags = kWrite | kDenyOom,
      .keys = {1, 1, 1, "RW update"}, .since = "1.0.0",
      .complexity = "O(log N) where N is the size of the list",
      .summary = "Replaces the element at a position", .syntax = "key index element"},
-    {.name = "ltrim", .write = &ltrim, .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+    {.name = "ltrim", .write = &ltrim, .feed = kFeedCommand, .arity = 4, .flags = kWrite,
+     .keys = {1, 1, 1, "RW delete"},
      .since = "1.0.0", .complexity = "O(log N) where N is the size of the list",
      .summary = "Removes all elements that are not between two positions",
      .syntax = "key start stop"},
-    {.name = "rpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kRight>, .arity = -2,
+    {.name = "rpop", .write = &bound_write_handler<pop_and_reply, ListEnd::kRight>,
+     .feed = kFeedCommand, .arity = -2,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW access delete"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements returned",
      .summary = "Removes the last elements of a list and returns them",
      .syntax = "key [count@6.2.0]"},
     {.name = "rpoplpush",
      .write = &bound_write_handler<move_element_between_lists, ListEnd::kRight, ListEnd::kLeft>,
+     .feed = kFeedByHandler,
      .arity = 3, .flags = kWrite | kDenyOom | kReturnsValues, .keys = {1, 2, 1, "RW access delete"},
      .since = "1.2.0", .complexity = "O(1)",
      .summary = "Moves the last element of a list to the beginning of another one and returns it",
      .syntax = "source destination"},
     {.name = "rpush",
      .write = &bound_write_handler<push_and_reply, ListEnd::kRight, MissingKeyPolicy::kCreate>,
+     .feed = kFeedCommand,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list", .syntax = "key element ..."},
     {.name = "rpushx",
      .write = &bound_write_handler<push_and_reply, ListEnd::kRight, MissingKeyPolicy::kIgnore>,
+     .feed = kFeedCommand,
      .arity = -3, .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"},
      .since = "2.2.0", .complexity = "O(N) where N is the number of elements",
      .summary = "Appends elements to a list that exists", .syntax = "key element ..."},

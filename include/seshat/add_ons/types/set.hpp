@@ -252,6 +252,8 @@ inline void spop(WriteCall& call) {
   if (has_count) call.reply.set(popped_members.size());
   for (const std::string& member : popped_members) call.reply.bulk(member);
   if (!popped_members.empty()) set.save();
+  if (call.keyspace->feed() != nullptr)
+    call.keyspace->feed_of(call.args[1]).add_in_parts("SREM", popped_members);
 }
 
 inline void smove(WriteCall& call) {
@@ -276,8 +278,8 @@ inline void smove(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<Command>({
-    {.name = "sadd", .write = &sadd, .arity = -3, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
+    {.name = "sadd", .write = &sadd, .feed = kFeedCommand, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW insert"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members",
      .summary = "Adds members to a set and counts the new ones", .syntax = "key member ..."},
     {.name = "scard", .read = &reply_collection_size<ValueType::kSet>, .arity = 2,
@@ -291,6 +293,7 @@ inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<C
      .syntax = "key ..."},
     {.name = "sdiffstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kDifference>,
+     .feed = kFeedResult,
      .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members of the first set that no other set has",
@@ -308,6 +311,7 @@ inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<C
      .syntax = "numkeys key ... [LIMIT limit]"},
     {.name = "sinterstore",
      .write = &bound_write_handler<store_set_operation_result, SetOperation::kIntersection>,
+     .feed = kFeedResult,
      .arity = -3, .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N*M) where N is the size of the smallest set and M the number of sets",
      .summary = "Stores the members that all sets have", .syntax = "destination key ..."},
@@ -322,10 +326,11 @@ inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<C
      .keys = {1, 1, 1, "RO"}, .since = "6.2.0",
      .complexity = "O(N) where N is the number of members",
      .summary = "Tells which members a set has", .syntax = "key member ..."},
-    {.name = "smove", .write = &smove, .arity = 4, .flags = kWrite | kFast,
+    {.name = "smove", .write = &smove, .feed = kFeedCommand, .arity = 4, .flags = kWrite | kFast,
      .keys = {1, 2, 1, "RW access delete"}, .since = "1.0.0", .complexity = "O(1)",
      .summary = "Moves a member from one set to another", .syntax = "source destination member"},
-    {.name = "spop", .write = &spop, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+    {.name = "spop", .write = &spop, .feed = kFeedByHandler, .arity = -2,
+     .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members returned",
      .summary = "Removes random members and returns them", .syntax = "key [count@3.2.0]"},
@@ -333,7 +338,7 @@ inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<C
      .keys = {1, 1, 1, "RO access"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members returned",
      .summary = "Returns random members", .syntax = "key [count@2.6.0]"},
-    {.name = "srem", .write = &erase_elements<ValueType::kSet>, .arity = -3,
+    {.name = "srem", .write = &erase_elements<ValueType::kSet>, .feed = kFeedCommand, .arity = -3,
      .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members", .summary = "Removes members from a set",
      .syntax = "key member ..."},
@@ -347,7 +352,8 @@ inline constexpr auto kCommands = with_default_docs_group("set", std::to_array<C
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Returns the members that any set has", .syntax = "key ..."},
     {.name = "sunionstore",
-     .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>, .arity = -3,
+     .write = &bound_write_handler<store_set_operation_result, SetOperation::kUnion>,
+     .feed = kFeedResult, .arity = -3,
      .flags = kWrite | kDenyOom, .keys = {1, -1, 1, "OW update"}, .since = "1.0.0",
      .complexity = "O(N) where N is the number of members of all sets",
      .summary = "Stores the members that any set has", .syntax = "destination key ..."},

@@ -244,7 +244,8 @@ inline void sort(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("generic", std::to_array<Command>({
-    {.name = "sort", .write = &sort, .arity = -2, .flags = kWrite | kDangerous | kDenyOom,
+    {.name = "sort", .write = &sort, .feed = kFeedResult, .arity = -2,
+     .flags = kWrite | kDangerous | kDenyOom,
      .keys = {1, 1, 1, "RO access", 0, 0, 2}, .since = "1.0.0",
      .complexity = "O(N log N) where N is the number of elements",
      .summary = "Sorts the elements of a list, set or sorted set",

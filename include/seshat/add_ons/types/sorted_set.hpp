@@ -333,6 +333,9 @@ inline void remove_range(WriteCall& call, RangeKind range_kind) {
   const arguments::IndexRange range = rank_range_of(*set, query, call.keyspace->cluster_version());
   set->erase_range(range.first, range.count);
   if (range.count > 0) set.save();
+  if (range.count > 0 && call.keyspace->feed() != nullptr)
+    call.keyspace->add_to_feed({"ZREMRANGEBYRANK", call.args[1], std::to_string(range.first),
+                                std::to_string(range.first + range.count - 1)});
   call.reply.integer(static_cast<std::int64_t>(range.count));
 }
 
@@ -456,6 +459,9 @@ inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
   ZaddOutcome last_member_outcome;
   std::vector<SortedSet::ScoredMember> new_members;
   const bool adds_in_bulk = should_add_in_bulk(score_member_pairs);
+  // The feed has the resulting scores, because Valkey refuses some spellings, such as 0x10.
+  const bool has_feed = call.keyspace->feed() != nullptr;
+  std::vector<std::string> feed_words;
   for (std::size_t i = 0; i < scores.size(); ++i) {
     last_member_outcome = add_or_update_member(*set, score_member_pairs[2 * i + 1], scores[i],
                                                options, adds_in_bulk ? &new_members : nullptr);
@@ -463,7 +469,11 @@ inline void add_members_and_reply(WriteCall& call, Args score_member_pairs,
       return call.reply.error("ERR resulting score is not a number (NaN)");
     added_count += last_member_outcome.is_new ? 1 : 0;
     changed_count += last_member_outcome.has_score_changed ? 1 : 0;
+    if (has_feed && (last_member_outcome.is_new || last_member_outcome.has_score_changed))
+      feed_words.insert(feed_words.end(), {resp::number_text(*last_member_outcome.resulting_score),
+                                           std::string(score_member_pairs[2 * i + 1])});
   }
+  if (has_feed) call.keyspace->feed_of(call.args[1]).add_in_parts("ZADD", feed_words, 2);
   set->add_many(new_members);
   if (added_count + changed_count > 0) set.save();
   if (!options.increments_score) {
@@ -544,6 +554,8 @@ inline void pop_from_first_nonempty_key(WriteCall& call, Args args) {
     if (set.failed_to_open()) return;
     if (!set.key_existed()) continue;
     const auto popped_members = pop_members(call, *set, parsed->pops_from_front, parsed->count);
+    call.keyspace->add_to_feed({parsed->pops_from_front ? "ZPOPMIN" : "ZPOPMAX", key,
+                                std::to_string(popped_members.size())});
     set.save();
     call.reply.array(2);
     call.reply.bulk(key);
@@ -675,8 +687,8 @@ inline void zrangestore(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_array<Command>({
-    {.name = "zadd", .write = &zadd, .arity = -4, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
+    {.name = "zadd", .write = &zadd, .feed = kFeedByHandler, .arity = -4,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "1.2.0",
      .complexity = "O(log N) for each member, where N is the size of the set",
      .summary = "Adds members to a sorted set or changes their scores",
      .syntax = "key [condition@3.0.2: NX | XX] [comparison@6.2.0: GT | LT] [change='CH'@3.0.2] "
@@ -689,16 +701,16 @@ inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members with scores in a range",
      .syntax = "key min=double max=double"},
-    {.name = "zincrby", .write = &zincrby, .arity = 4, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
+    {.name = "zincrby", .write = &zincrby, .feed = kFeedByHandler, .arity = 4,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW access update"}, .since = "1.2.0",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Adds to the score of a member", .syntax = "key increment member"},
     {.name = "zlexcount", .read = &bound_read_handler<reply_range_count, RangeKind::kLex>,
      .arity = 4, .flags = kReadOnly | kFast, .keys = {1, 1, 1, "RO access"}, .since = "2.8.9",
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Counts the members in a range of names", .syntax = "key min max"},
-    {.name = "zmpop", .write = &zmpop, .arity = -4, .flags = kWrite | kReturnsValues,
-     .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
+    {.name = "zmpop", .write = &zmpop, .feed = kFeedByHandler, .arity = -4,
+     .flags = kWrite | kReturnsValues, .keys = {0, 0, 0, "RW access delete", 1}, .since = "7.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest or highest scores from the first sorted set "
          "that has any, and returns them",
@@ -707,12 +719,14 @@ inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_
      .keys = {1, 1, 1, "RO access"}, .since = "6.2.0",
      .complexity = "O(N) where N is the number of members",
      .summary = "Returns the scores of members", .syntax = "key member ..."},
-    {.name = "zpopmax", .write = &zpopmax, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+    {.name = "zpopmax", .write = &zpopmax, .feed = kFeedCommand, .arity = -2,
+     .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the highest scores and returns them",
      .syntax = "key [count]", .resp2_conversion = Resp2Conversion::kFlatPairs},
-    {.name = "zpopmin", .write = &zpopmin, .arity = -2, .flags = kWrite | kFast | kReturnsValues,
+    {.name = "zpopmin", .write = &zpopmin, .feed = kFeedCommand, .arity = -2,
+     .flags = kWrite | kFast | kReturnsValues,
      .keys = {1, 1, 1, "RW access delete"}, .since = "5.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes the members with the lowest scores and returns them",
@@ -743,8 +757,8 @@ inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_
          "returned", .summary = "Returns members with scores in a range",
      .syntax = "key min=double max=double [WITHSCORES@2.0.0] [LIMIT offset_count: offset count]",
      .resp2_conversion = Resp2Conversion::kFlatPairs},
-    {.name = "zrangestore", .write = &zrangestore, .arity = -5, .flags = kWrite | kDenyOom,
-     .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
+    {.name = "zrangestore", .write = &zrangestore, .feed = kFeedResult, .arity = -5,
+     .flags = kWrite | kDenyOom, .keys = {1, 2, 1, "OW update"}, .since = "6.2.0",
      .complexity = "O(log N + M) where N is the size of the set and M the number of members "
          "returned", .summary = "Stores members in a range of ranks, scores or names",
      .syntax = "dst=key src=key min max [sortby: BYSCORE | BYLEX] [REV] [LIMIT offset_count: "
@@ -754,19 +768,22 @@ inline constexpr auto kCommands = with_default_docs_group("sorted-set", std::to_
      .complexity = "O(log N) where N is the size of the set",
      .summary = "Returns the rank of a member, from the lowest score",
      .syntax = "key member [WITHSCORE]", .resp2_conversion = Resp2Conversion::kNullArrayWithOption},
-    {.name = "zrem", .write = &zrem, .arity = -3, .flags = kWrite | kFast,
+    {.name = "zrem", .write = &zrem, .feed = kFeedCommand, .arity = -3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members from a sorted set", .syntax = "key member ..."},
     {.name = "zremrangebylex", .write = &bound_write_handler<remove_range, RangeKind::kLex>,
+     .feed = kFeedByHandler,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.8.9",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of names", .syntax = "key min max"},
     {.name = "zremrangebyrank", .write = &bound_write_handler<remove_range, RangeKind::kRank>,
+     .feed = kFeedByHandler,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "2.0.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members in a range of ranks", .syntax = "key start stop"},
     {.name = "zremrangebyscore", .write = &bound_write_handler<remove_range, RangeKind::kScore>,
+     .feed = kFeedByHandler,
      .arity = 4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"}, .since = "1.2.0",
      .complexity = "O(M log N) where N is the size of the set and M the number of members removed",
      .summary = "Removes members with scores in a range", .syntax = "key min=double max=double"},

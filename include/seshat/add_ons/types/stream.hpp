@@ -20,6 +20,7 @@
 #include <vector>
 
 #include "seshat/add_ons/types/consumer_groups.hpp"
+#include "seshat/add_ons/types/stream_feed.hpp"
 #include "seshat/base/text.hpp"
 #include "seshat/collections/stream.hpp"
 #include "seshat/config/key_event_classes.hpp"
@@ -56,7 +57,7 @@ struct TrimOptions {
   // Returns how many of the oldest entries of `stream` these options would remove.
   [[nodiscard]] std::uint64_t count_entries_to_trim(collections::Stream& stream) const;
   // Trims `stream` and returns the number of entries removed.
-  std::uint64_t trim_stream(collections::Stream& stream) const;
+  std::uint64_t trim_stream(collections::Stream& stream, const StreamFeed& feed) const;
 };
 
 // The arguments of XADD after the key.
@@ -164,7 +165,7 @@ inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& str
   return excess_entry_count - excess_entry_count % collections::Stream::kEntriesPerTrimBlock;
 }
 
-inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const {
+inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream, const StreamFeed& feed) const {
   const std::uint64_t trim_count = count_entries_to_trim(stream);
   std::vector<collections::ConsumerGroup> consumer_groups;
   if (trim_count != 0 &&
@@ -175,6 +176,7 @@ inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const
   }
   if (consumer_groups.empty()) {
     stream.erase_oldest(trim_count);
+    if (trim_count != 0) feed.add_trim(stream);
     return trim_count;
   }
   std::vector<StreamId> trimmed_ids;
@@ -192,10 +194,11 @@ inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream) const
   // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
   const StreamId saved_max_deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < trimmed_ids.size() && !stream.failed(); ++i) {
-    for (collections::ConsumerGroup& group : consumer_groups) group.acknowledge(trimmed_ids[i]);
+    for (collections::ConsumerGroup& group : consumer_groups) feed.acknowledge(group, trimmed_ids[i]);
     stream.erase(trimmed_ids[i]);
   }
   stream.metadata().max_deleted_id = saved_max_deleted_id;
+  if (!trimmed_ids.empty()) feed.add_trim(stream, trimmed_ids);
   return trimmed_ids.size();
 }
 
@@ -633,8 +636,11 @@ inline void xadd(WriteCall& call) {
   }
   const auto id = new_entry_id(*xadd_arguments, last_id, call.keyspace->now_ms());
   if (!id) return call.reply.error(kIdTooSmallError);
-  stream->append(*id, call.args.subspan(xadd_arguments->first_field_arg_index));
-  const std::uint64_t trimmed_count = xadd_arguments->trim_options.trim_stream(*stream);
+  const Args fields = call.args.subspan(xadd_arguments->first_field_arg_index);
+  const StreamFeed feed{*call.keyspace, call.args[1]};
+  stream->append(*id, fields);
+  feed.add_entry(*id, fields);
+  const std::uint64_t trimmed_count = xadd_arguments->trim_options.trim_stream(*stream, feed);
   stream.save();
   if (trimmed_count > 0) call.keyspace->add_key_event(kStreamEvents, "xtrim", call.args[1]);
   reply_id(call.reply, *id);
@@ -659,7 +665,7 @@ inline void xtrim(WriteCall& call) {
   if (!xtrim_options || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
-  const std::uint64_t trimmed_count = xtrim_options->trim_stream(*stream);
+  const std::uint64_t trimmed_count = xtrim_options->trim_stream(*stream, {*call.keyspace, call.args[1]});
   if (trimmed_count > 0) stream.save();
   call.reply.integer(static_cast<std::int64_t>(trimmed_count));
 }
@@ -731,15 +737,15 @@ inline void xsetid(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kCommands = with_default_docs_group("stream", std::to_array<Command>({
-    {.name = "xadd", .write = &xadd, .arity = -5, .flags = kWrite | kDenyOom | kFast,
-     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
+    {.name = "xadd", .write = &xadd, .feed = kFeedByHandler, .arity = -5,
+     .flags = kWrite | kDenyOom | kFast, .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(log N) where N is the number of entries",
      .summary = "Appends an entry to a stream and returns its id",
      .syntax = "key [NOMKSTREAM@6.2.0] [condition@8.2.0: KEEPREF | DELREF | ACKED] "
          "[trim: (strategy: MAXLEN | MINID@6.2.0) [operator: "
          "equal='=' | approximately='~'] threshold [LIMIT@6.2.0 count]] (id_or_auto: auto_id='*' | "
          "id) (field_value: field value) ..."},
-    {.name = "xdel", .write = &xdel, .arity = -3, .flags = kWrite | kFast,
+    {.name = "xdel", .write = &xdel, .feed = kFeedCommand, .arity = -3, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW delete"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of entries",
      .summary = "Deletes entries and returns how many there were", .syntax = "key id ..."},
@@ -765,12 +771,14 @@ inline constexpr auto kCommands = with_default_docs_group("stream", std::to_arra
      .summary = "Returns the entries with ids in a range, the last one first",
      .syntax = "key end=string start=string [COUNT count]",
      .resp2_conversion = Resp2Conversion::kNullArrays},
-    {.name = "xsetid", .write = &xsetid, .arity = -3, .flags = kWrite | kDenyOom | kFast,
+    {.name = "xsetid", .write = &xsetid, .feed = kFeedCommand, .arity = -3,
+     .flags = kWrite | kDenyOom | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Sets the last id of a stream, for tools that copy streams",
      .syntax = "key last-id [ENTRIESADDED@7.0.0 entries_added=integer] [MAXDELETEDID@7.0.0 "
          "max_deleted_entry_id]"},
-    {.name = "xtrim", .write = &xtrim, .arity = -4, .flags = kWrite, .keys = {1, 1, 1, "RW delete"},
+    {.name = "xtrim", .write = &xtrim, .feed = kFeedByHandler, .arity = -4, .flags = kWrite,
+     .keys = {1, 1, 1, "RW delete"},
      .since = "5.0.0", .complexity = "O(log N) where N is the number of entries",
      .summary = "Deletes the oldest entries of a stream",
      .syntax = "key (trim: (strategy: MAXLEN | MINID@6.2.0) [operator: equal='=' | "

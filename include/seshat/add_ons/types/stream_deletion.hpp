@@ -83,16 +83,19 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
   }
   const std::uint64_t old_entry_count = stream->length();
   const std::uint64_t old_stored_record_count = stream->collection().size();
+  const StreamFeed feed{*call.keyspace, call.args[1]};
   const auto delete_entry = [&](const StreamId& id) {
     if (stream->failed() ||
-        (acking_group && !(acking_group->exists() && acking_group->acknowledge(id))))
+        (acking_group && !(acking_group->exists() && feed.acknowledge(*acking_group, id))))
       return -1;
     for (ConsumerGroup& group : groups) {
-      if (deletes_references) group.acknowledge(id);
+      if (deletes_references) feed.acknowledge(group, id);
       if (!deletes_references && (id > group.last_delivered_id() || group.find_pending_entry(id)))
         return 2;
     }
-    return stream->erase(id) || is_xackdel ? 1 : -1;
+    if (!stream->erase(id)) return is_xackdel ? 1 : -1;
+    feed.add_deletion(id);
+    return 1;
   };
   call.reply.array(deletion_arguments->ids.size());
   for (const StreamId& id : deletion_arguments->ids) call.reply.integer(delete_entry(id));
@@ -102,13 +105,13 @@ inline void delete_entries(WriteCall& call, bool is_xackdel) {
 
 // clang-format off
 inline constexpr auto kEntryDeletionCommands = with_default_docs_group("stream", std::to_array<Command>({
-    {.name = "xackdel", .write = &bound_write_handler<delete_entries, true>, .arity = -6,
-     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
+    {.name = "xackdel", .write = &bound_write_handler<delete_entries, true>, .feed = kFeedByHandler,
+     .arity = -6, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW update delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Acknowledges entries and deletes them",
      .syntax = "key group [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},
-    {.name = "xdelex", .write = &bound_write_handler<delete_entries, false>, .arity = -5,
-     .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
+    {.name = "xdelex", .write = &bound_write_handler<delete_entries, false>, .feed = kFeedByHandler,
+     .arity = -5, .flags = kWrite | kFast, .keys = {1, 1, 1, "RW delete"}, .since = "8.2.0",
      .complexity = "O(N*M) where N is the number of ids and M the number of groups",
      .summary = "Deletes entries, with regard to consumer groups",
      .syntax = "key [condition: KEEPREF | DELREF | ACKED] (IDS ids: numids id ...)"},

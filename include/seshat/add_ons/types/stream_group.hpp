@@ -235,8 +235,10 @@ inline void xgroup_delconsumer(WriteCall& call) {
 // Updates a consumer's last-seen time, and creates the consumer if necessary.
 inline void add_or_touch_consumer(WriteCall& call, std::string_view key, ConsumerGroup& group,
                                   std::string_view consumer_name) {
-  if (!group.find_consumer(consumer_name))
+  if (!group.find_consumer(consumer_name)) {
     call.keyspace->add_key_event(kStreamEvents, "xgroup-createconsumer", key);
+    call.keyspace->add_to_feed({"XGROUP", "CREATECONSUMER", key, group.name(), consumer_name});
+  }
   group.add_or_touch_consumer(consumer_name, call.keyspace->now_ms());
 }
 
@@ -290,7 +292,7 @@ inline void update_entries_read(Stream& stream, const StreamId& id,
 
 // Delivers the stream entries that the consumer group has not received yet, and appends them to
 // `entries_reply`. Leaves the group unchanged if there are no new entries.
-inline void deliver_new_entries(WriteCall& call,
+inline void deliver_new_entries(const StreamFeed& feed,
                                 const stream_arguments::XreadArguments& xread_arguments,
                                 Stream& stream, ConsumerGroup& group,
                                 ArrayReplyBuffer& entries_reply) {
@@ -307,20 +309,23 @@ inline void deliver_new_entries(WriteCall& call,
   ConsumerGroup::EntriesRead entries_read = group.entries_read();
   for (const StreamId& id : ids) update_entries_read(stream, id, entries_read);
   group.create_or_update(ids.back(), entries_read);
-  const std::uint64_t now_ms = call.keyspace->now_ms();
+  feed.add_position(group);
+  const std::uint64_t now_ms = feed.keyspace.now_ms();
   const std::uint32_t consumer_number = group.add_or_touch_consumer(
       xread_arguments.consumer_name, now_ms, xread_arguments.no_ack ? 0 : now_ms);
-  if (!xread_arguments.no_ack) group.record_delivery(ids, consumer_number, now_ms);
+  if (xread_arguments.no_ack) return;
+  group.record_delivery(ids, consumer_number, now_ms);
+  feed.add_delivery(group, xread_arguments.consumer_name, ids, {consumer_number, now_ms, 1});
 }
 
 // Redelivers the consumer's pending entries with ids above `redelivery_cursor`, and appends them
 // to `entries_reply`. If an entry was deleted from the stream, the reply has null in place of its
 // fields.
-inline void redeliver_pending_entries(WriteCall& call,
+inline void redeliver_pending_entries(const StreamFeed& feed,
                                       const stream_arguments::XreadArguments& xread_arguments,
                                       const StreamId& redelivery_cursor, Stream& stream,
                                       ConsumerGroup& group, ArrayReplyBuffer& entries_reply) {
-  const std::uint64_t now_ms = call.keyspace->now_ms();
+  const std::uint64_t now_ms = feed.keyspace.now_ms();
   const std::uint32_t consumer_number =
       group.add_or_touch_consumer(xread_arguments.consumer_name, now_ms);
   // A next id always exists, because the caller never passes the highest possible id.
@@ -342,7 +347,9 @@ inline void redeliver_pending_entries(WriteCall& call,
   if (first_id)
     group.visit_pending_entries(*first_id, kMaxStreamId, consumer_number, redeliver_entry);
   for (const auto& [id, entry] : redelivered_entries) {
-    group.put_pending_entry(id, {consumer_number, now_ms, entry.delivery_count + 1}, entry);
+    const PendingEntry new_entry{consumer_number, now_ms, entry.delivery_count + 1};
+    group.put_pending_entry(id, new_entry, entry);
+    feed.add_delivery(group, xread_arguments.consumer_name, {&id, 1}, new_entry);
   }
 }
 
@@ -365,11 +372,12 @@ inline void xreadgroup(WriteCall& call) {
     add_or_touch_consumer(call, xread_arguments->keys[i], *group, xread_arguments->consumer_name);
     const std::optional<StreamId> redelivery_cursor =
         parse_redelivery_cursor(xread_arguments->id_args[i]);
+    const StreamFeed feed{*call.keyspace, xread_arguments->keys[i]};
     if (redelivery_cursor) {
-      redeliver_pending_entries(call, *xread_arguments, *redelivery_cursor, *stream, *group,
+      redeliver_pending_entries(feed, *xread_arguments, *redelivery_cursor, *stream, *group,
                                 entries_reply);
     } else {
-      deliver_new_entries(call, *xread_arguments, *stream, *group, entries_reply);
+      deliver_new_entries(feed, *xread_arguments, *stream, *group, entries_reply);
     }
     stream.save();
     if (!redelivery_cursor && entries_reply.count() == 0) continue;
@@ -430,7 +438,7 @@ class PendingEntryClaimer {
   ClaimOutcome try_claim(const StreamId& id, const std::optional<PendingEntry>& pending_entry) {
     const auto encoded_fields = stream_.find_encoded_fields(id);
     if (!encoded_fields) {
-      group_.acknowledge(id);
+      feed_.acknowledge(group_, id);
       return ClaimOutcome::kDeleted;
     }
     const std::uint64_t now_ms = call_.keyspace->now_ms();
@@ -450,11 +458,13 @@ class PendingEntryClaimer {
     entry.delivery_count = options_.delivery_count.value_or(entry.delivery_count +
                                                             (options_.returns_only_ids ? 0 : 1));
     group_.put_pending_entry(id, entry, pending_entry);
+    feed_.add_delivery(group_, call_.args[3], {&id, 1}, entry);
     return ClaimOutcome::kClaimed;
   }
 
  private:
   WriteCall& call_;
+  const StreamFeed feed_{*call_.keyspace, call_.args[1]};
   Stream& stream_;
   ConsumerGroup& group_;
   const ClaimOptions& options_;
@@ -560,8 +570,10 @@ inline void xclaim(WriteCall& call) {
     if (!parse_xclaim_option(call, arg_index, parsed)) return;
   }
   const bool advances_last_delivered_id = parsed.min_last_delivered_id > group->last_delivered_id();
-  if (advances_last_delivered_id)
+  if (advances_last_delivered_id) {
     group->create_or_update(parsed.min_last_delivered_id, group->entries_read());
+    StreamFeed{*call.keyspace, call.args[1]}.add_position(*group);
+  }
   add_or_touch_consumer(call, call.args[1], *group, call.args[3]);
   PendingEntryClaimer claimer(call, *stream, *group, parsed.options);
   for (const StreamId& id : parsed.ids) {
@@ -668,43 +680,44 @@ inline void xautoclaim(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kXgroupSubcommands = with_default_docs_group("stream", std::to_array<Command>({
-    {.name = "xgroup|create", .write = &xgroup_create, .arity = -5, .flags = kWrite | kDenyOom,
+    {.name = "xgroup|create", .write = &xgroup_create, .feed = kFeedCommand, .arity = -5,
+     .flags = kWrite | kDenyOom,
      .keys = {2, 2, 1, "RW insert"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Creates a consumer group",
      .syntax = "key groupname (id: id | new_id='$') [MKSTREAM] [ENTRIESREAD "
          "entries_read=integer]"},
-    {.name = "xgroup|createconsumer", .write = &xgroup_createconsumer, .arity = 5,
-     .flags = kWrite | kDenyOom, .keys = {2, 2, 1, "RW insert"}, .since = "6.2.0",
+    {.name = "xgroup|createconsumer", .write = &xgroup_createconsumer, .feed = kFeedCommand,
+     .arity = 5, .flags = kWrite | kDenyOom, .keys = {2, 2, 1, "RW insert"}, .since = "6.2.0",
      .complexity = "O(1)", .summary = "Creates a consumer in a consumer group",
      .syntax = "key groupname consumername"},
-    {.name = "xgroup|delconsumer", .write = &xgroup_delconsumer, .arity = 5, .flags = kWrite,
-     .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0",
+    {.name = "xgroup|delconsumer", .write = &xgroup_delconsumer, .feed = kFeedCommand, .arity = 5,
+     .flags = kWrite, .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0",
      .complexity = "O(N) where N is the number of its pending entries",
      .summary = "Deletes a consumer with its pending entries, and returns their number",
      .syntax = "key groupname consumername"},
-    {.name = "xgroup|destroy", .write = &xgroup_destroy, .arity = 4, .flags = kWrite,
-     .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0", .complexity = "O(1)",
+    {.name = "xgroup|destroy", .write = &xgroup_destroy, .feed = kFeedCommand, .arity = 4,
+     .flags = kWrite, .keys = {2, 2, 1, "RW delete"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Deletes a consumer group", .syntax = "key groupname"},
-    {.name = "xgroup|setid", .write = &xgroup_setid, .arity = -5, .flags = kWrite,
-     .keys = {2, 2, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
+    {.name = "xgroup|setid", .write = &xgroup_setid, .feed = kFeedCommand, .arity = -5,
+     .flags = kWrite, .keys = {2, 2, 1, "RW update"}, .since = "5.0.0", .complexity = "O(1)",
      .summary = "Sets which entry a consumer group was last given",
      .syntax = "key groupname (id: id | new_id='$') [ENTRIESREAD entries_read=integer]"},
 }));
 
 inline constexpr auto kCommands = with_default_docs_group("stream", std::to_array<Command>({
-    {.name = "xack", .write = &xack, .arity = -4, .flags = kWrite | kFast,
+    {.name = "xack", .write = &xack, .feed = kFeedCommand, .arity = -4, .flags = kWrite | kFast,
      .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
      .summary = "Acknowledges entries that a consumer group was given",
      .syntax = "key group id ..."},
-    {.name = "xautoclaim", .write = &xautoclaim, .arity = -6,
+    {.name = "xautoclaim", .write = &xautoclaim, .feed = kFeedByHandler, .arity = -6,
      .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW delete"}, .since = "6.2.0",
      .complexity = "O(N log M) where N is the number of entries claimed and M the number of "
          "pending entries",
      .summary = "Gives entries that nobody has acknowledged for some time to another consumer",
      .syntax = "key group consumer min-idle-time start=string [COUNT count] [JUSTID]"},
-    {.name = "xclaim", .write = &xclaim, .arity = -6, .flags = kWrite | kFast | kReturnsValues,
-     .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
+    {.name = "xclaim", .write = &xclaim, .feed = kFeedByHandler, .arity = -6,
+     .flags = kWrite | kFast | kReturnsValues, .keys = {1, 1, 1, "RW update"}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of ids and M the number of pending entries",
      .summary = "Gives pending entries to another consumer",
      .syntax = "key group consumer min-idle-time id ... [IDLE ms=integer] [TIME "
@@ -712,8 +725,8 @@ inline constexpr auto kCommands = with_default_docs_group("stream", std::to_arra
     {.name = "xgroup", .arity = -2, .since = "5.0.0", .complexity = "Depends on subcommand.",
      .summary = "A container for commands about consumer groups",
      .subcommands = kXgroupSubcommands},
-    {.name = "xreadgroup", .write = &xreadgroup, .arity = -7, .flags = kWrite | kReturnsValues,
-     .keys = {0, 0, 0, "RO access", 0, 4}, .since = "5.0.0",
+    {.name = "xreadgroup", .write = &xreadgroup, .feed = kFeedByHandler, .arity = -7,
+     .flags = kWrite | kReturnsValues, .keys = {0, 0, 0, "RO access", 0, 4}, .since = "5.0.0",
      .complexity = "O(N log M) where N is the number of entries returned and M the number of "
          "pending entries",
      .summary = "Returns entries that nobody in the consumer group was given; can wait until there "

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/kv/budgets/rules.hpp - changes the budgets and event streams in a shard's state.
+// seshat/kv/budgets/rules.hpp - changes the budgets, event streams and feed in a shard's state.
 //
 // Threads: the thread that applies entries.
 #ifndef SESHAT_KV_BUDGETS_RULES_HPP
@@ -21,6 +21,14 @@ inline void set_budget(AppliedState& state, const DatabaseBudget& settings) {
   if (is_new) budget.restart_count(database_state_of(state, settings.database).key_count == 0);
 }
 
+// Sets the limit of the shard's feed. 0 turns it off; later entries then remove its pages.
+inline void set_feed_limit(AppliedState& state, std::uint64_t max_bytes) {
+  Feed& feed = state.rules.feed;
+  // No earlier feed had this id, because gaps raise an id at most once in each log entry.
+  if (!feed.is_on() && max_bytes != 0) feed.id = (state.time_ms << 20) + state.applied_index.value;
+  feed.max_bytes = max_bytes;
+}
+
 // Replaces all settings in `state.rules` by those of another shard.
 inline void adopt_rules(AppliedState& state, const DatabaseRules& rules) {
   std::erase_if(state.rules.budgets, [&](const DatabaseBudget& budget) {
@@ -34,6 +42,7 @@ inline void adopt_rules(AppliedState& state, const DatabaseRules& rules) {
   }
   state.rules.event_streams = std::move(streams);
   state.rules.has_chosen_budgets = rules.has_chosen_budgets;
+  set_feed_limit(state, rules.feed.max_bytes);
 }
 
 }  // namespace seshat

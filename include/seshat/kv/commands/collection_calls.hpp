@@ -294,6 +294,7 @@ class WritableCollection {
     if (collection_calls_detail::should_keep_key(*contents_)) {
       call_.keyspace->put(key_, encoded_collection, expires_at_ms_, kType);
     } else {
+      if (!collection.empty()) call_.keyspace->add_to_feed({"DEL", key_});  // with expired fields
       (void)call_.keyspace->erase(key_);
     }
   }

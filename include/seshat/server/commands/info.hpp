@@ -51,7 +51,6 @@ inline bool is_section_requested(Args requested_sections, std::string_view secti
 inline void append_section(const LocalCall& call, std::string_view section, std::string& out) {
   using node_info::append_field;
   const Session& session = call.session;
-  if (section == "replication") return replication::append_info_section(call, out);
   if (section == "sentinel") return sentinel_commands::append_info_section(call, out);
   if (section == "cluster")
     return append_field(out, "cluster_enabled", session.is_standalone() ? "0" : "1");
@@ -65,7 +64,11 @@ inline void append_section(const LocalCall& call, std::string_view section, std:
                  std::string("name=") + (session.port.uses_tls ? "tls" : "tcp") +
                      ",bind=" + local.host + ",port=" + std::to_string(local.port));
   }
-  call.server.append_info(section, out);
+  if (section == "replication") {
+    replication::append_info_section(call, out);
+  } else {
+    call.server.append_info(section, out);
+  }
   if (section == "memory")
     append_field(out, "maxmemory_policy", name_of(call.server.eviction_policy(session.database)));
   for (const AddOnPart* part : call.server.add_on_parts) part->append_info(section, out);

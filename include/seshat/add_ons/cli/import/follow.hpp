@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/add_ons/cli/import/follow.hpp - `seshat import --follow`: replicates a running Redis server.
+// seshat/add_ons/cli/import/follow.hpp - `seshat import --follow`: replicates a running Redis or Seshat.
 //
 //   each master ──> ReplicaLink ──> its RDB file: checked, and then written ──┬──> ImportTarget
 //                               └─> its writes: choose_replay_action() ───────┘
@@ -198,7 +198,7 @@ class ContinuousImport {
 
   void warn_if_backlog_is_small(const MasterConnection& master) {
     const std::uint64_t backlog_bytes = master.info_field_as_number("repl_backlog_size");
-    if (backlog_bytes >= 64 << 20) return;
+    if (backlog_bytes >= 64 << 20 || master.is_seshat()) return;
     warn_once(master.address_text() + " keeps only " + format_byte_size(backlog_bytes) +
               " of writes, so an interruption may need a new copy. To avoid that: CONFIG SET "
               "repl-backlog-size 256mb");
@@ -363,8 +363,10 @@ class ContinuousImport {
       for (const ImportTarget::Shard& shard : target_.shards()) {
         if (shard.progress.positions[i].can_resume_from(master)) continue;
         return {kInProgress, master.address_text() +
-                                 " can't continue: it has lost writes in a failover, or its "
-                                 "repl-backlog-size is too small"};
+                                 (master.is_seshat()
+                                      ? " can't continue: its feed is too small"
+                                      : " can't continue: it has lost writes in a failover, or its "
+                                        "repl-backlog-size is too small")};
       }
       replica_links_[i] =
           std::make_unique<ReplicaLink>(std::move(master), replication_positions_[i]);
@@ -374,11 +376,13 @@ class ContinuousImport {
       report_progress("catching up", lag_text, lag_bytes);
     } else if (is_progress_report_due("in sync")) {
       const std::string reason_not_to_pause = source_.unsafe_to_pause_reason(masters->front());
-      report_progress("in sync",
-                      lag_text + (reason_not_to_pause.empty()
-                                      ? "; safe to switch: pause the writes, and run --finish"
-                                      : "; do not switch yet: " + reason_not_to_pause),
-                      lag_bytes);
+      const std::string next_step =
+          masters->front().is_seshat() ? "run --finish" : "pause the writes, and run --finish";
+      report_progress(
+          "in sync",
+          lag_text + (reason_not_to_pause.empty() ? "; safe to switch: " + next_step
+                                                  : "; do not switch yet: " + reason_not_to_pause),
+          lag_bytes);
     }
     return {kDone};
   }
@@ -391,19 +395,25 @@ class ContinuousImport {
     bool is_stream_drained = !status.start_position;
     for (const Deadline batch_deadline = deadline_after_ms(100);
          !is_stream_drained && !target_.is_batch_full() && SteadyClock::now() < batch_deadline;) {
-      std::uint64_t offset = position.offset;
-      const Result<Args> args = replica_links_[master_index]->next_command(offset);
-      if (!args) return make_refusal_outcome(args.error().text);
-      is_stream_drained = args->empty();
-      if (CommandOutcome replayed =
-              is_stream_drained ? CommandOutcome{kDone}
-                                : replay_command(*args, {master_index, offset, position.database});
-          replayed.exit_code != kDone)
-        return replayed;
-      position.offset = offset;
+      const auto commands = replica_links_[master_index]->next_commands();
+      if (!commands) return make_refusal_outcome(commands.error().text);
+      is_stream_drained = commands->empty();
+      const std::uint64_t transaction_offset =
+          commands->size() > 1 ? position.offset + commands->front().size_bytes : 0;
+      for (const auto& [words, size_bytes] : *commands) {
+        const CommandOutcome replayed = replay_command(
+            Words(words.begin(), words.end()),
+            {master_index, position.offset + size_bytes, position.database, transaction_offset});
+        if (replayed.exit_code != kDone) return replayed;
+        position.offset += size_bytes;
+      }
     }
     if (Result<void> flushed = target_.flush(master_index, &position); !flushed)
       return to_outcome(flushed);
+    if (target_.has_split_transaction())
+      warn_once(
+          "a transaction was applied in parts, so clients could see half of it. Raise "
+          "limits.max_request_size_bytes and limits.max_memory_per_write_mb");
     if (!is_stream_drained || !status.end_reason) return {kDone};
     if (status.end_reason->exit_code != kNotReachable) return *status.end_reason;
     report_progress("waiting", status.end_reason->error_message);
@@ -555,6 +565,45 @@ inline std::string missing_writes_reason(const ImportTarget& target,
 
 inline constexpr std::string_view kNotFinishedErrorPrefix = "the import is not finished: ";
 
+// Waits until the target has the writes that the Seshat cluster `source` has now.
+inline Result<void> wait_for_feed(const Options& options, ImportTarget& target,
+                                  const MasterConnection& source) {
+  const Result<resp::Value> offset = source.call({"SESHAT.FEED", "OFFSET"}, 10'000);
+  if (!offset) return offset.error();
+  const auto has_all_writes = [&](const ImportTarget::Shard& shard) {
+    return shard.serialized_progress.empty() ||
+           (shard.progress.is_copy_complete && shard.progress.positions.size() == 1 &&
+            source.has_replication_id(shard.progress.positions[0].replication_id) &&
+            std::cmp_greater_equal(shard.progress.positions[0].offset, offset->integer));
+  };
+  for (const Deadline deadline = deadline_after_ms(options.retry_timeout_ms);;
+       std::this_thread::sleep_for(kMinRetryDelay)) {
+    if (const auto reloaded = target.reload_progress_records(); !reloaded) return reloaded.error();
+    if (std::ranges::all_of(target.shards(), has_all_writes)) return {};
+    if (SteadyClock::now() > deadline)
+      return Error{"some writes are missing: --follow must run, and say \"in sync\""};
+  }
+}
+
+// Makes the Seshat cluster `source` refuse all writes, and waits until the target has its last one.
+// The lock is that of an import, so it is in the log, and holds on all nodes and after a restart.
+inline Result<void> lock_source_and_wait(const Options& options, ImportTarget& target,
+                                         const MasterConnection& source) {
+  if (Result<void> caught_up = wait_for_feed(options, target, source); !caught_up) return caught_up;
+  const std::string mark = ImportProgress{true, {{"none", "none"}}}.serialize("switched");
+  std::vector<std::string> lock = {"SESHAT.IMPORT", "APPLY", "0", "", mark};
+  if (const auto database = options.source_url.database) {
+    lock[1] = "APPLYDB";
+    lock.push_back(std::to_string(*database));
+  }
+  const Result<resp::Value> locked = source.call(lock, 10'000);
+  const Result<void> caught_up = locked ? wait_for_feed(options, target, source) : locked.error();
+  if (caught_up) return {};
+  return Error{caught_up.error().text +
+               ". The source may refuse writes now: repeat this command, or see \"A planned "
+               "switch\" in docs/standby.md"};
+}
+
 // Checks that the source masters are paused, and waits until the target has all their writes.
 inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& target) {
   const auto make_not_finished_error = [](const std::string& reason) {
@@ -563,6 +612,10 @@ inline Result<void> wait_until_caught_up(const Options& options, ImportTarget& t
   ImportSource source(options);
   Result<std::vector<MasterConnection>> masters =
       source.connect_to_masters(target.shards().front().progress.positions);
+  if (masters && masters->front().is_seshat()) {
+    const Result<void> caught_up = lock_source_and_wait(options, target, masters->front());
+    return caught_up ? caught_up : make_not_finished_error(caught_up.error().text);
+  }
   if (const std::string reason_not_to_pause =
           masters ? source.unsafe_to_pause_reason(masters->front()) : "";
       !reason_not_to_pause.empty())

@@ -68,6 +68,24 @@ class ReplicaLink {
   // the file is still being written.
   [[nodiscard]] backup::TempFileBuffer& rdb_file() { return rdb_file_; }
 
+  struct ReplicatedCommand {
+    std::vector<std::string> words;
+    std::uint64_t size_bytes = 0;  // in the replication stream
+  };
+  // Returns the next command, or all from MULTI to EXEC. The result is empty until they have arrived.
+  [[nodiscard]] Result<std::vector<ReplicatedCommand>> next_commands() {
+    for (;;) {
+      const auto args = next_command(unreported_bytes_);
+      if (!args) return args.error();
+      if (args->empty()) return std::vector<ReplicatedCommand>();
+      commands_.push_back({{args->begin(), args->end()}, std::exchange(unreported_bytes_, 0)});
+      if (!equals_ignoring_case(commands_.front().words[0], "multi") ||
+          equals_ignoring_case(args->front(), "exec"))
+        return std::exchange(commands_, {});
+    }
+  }
+
+ private:
   // Returns the next replicated command and advances `offset` past it. The result is empty if no
   // complete command has arrived. The returned views stay valid until next_command() is called
   // again.
@@ -97,7 +115,6 @@ class ReplicaLink {
     }
   }
 
- private:
   static constexpr std::uint64_t kIdleTimeoutMs = 60'000;  // a master sends PING every 10 seconds
   static constexpr int kAckIntervalMs = 100;
   static constexpr std::uint64_t kMaxSpoolFileBytes = 128 << 20;
@@ -236,6 +253,8 @@ class ReplicaLink {
   resp::RequestParser parser_{resp::Limits::none()};
   std::string command_parse_buffer_;
   std::size_t parsed_bytes_ = 0;
+  std::vector<ReplicatedCommand> commands_;  // of a transaction whose EXEC has not arrived
+  std::uint64_t unreported_bytes_ = 0;       // were parsed, but belong to no command yet
   // State shared by both threads.
   std::atomic<bool> is_stopping_ = false;
   mutable std::mutex mutex_;  // guards `status_` and `spool_files_`

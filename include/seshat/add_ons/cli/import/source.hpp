@@ -191,7 +191,7 @@ class ImportSource {
   // safe. Pausing is unsafe under Redis Sentinel, which treats a paused master as dead and promotes
   // a replica. The import would then miss the writes to that replica.
   [[nodiscard]] std::string unsafe_to_pause_reason(const MasterConnection& master) const {
-    if (master.info_field("cluster_enabled") == "1") return {};
+    if (master.info_field("cluster_enabled") == "1" || master.is_seshat()) return {};
     const auto subscriber_counts =
         master.call({"PUBSUB", "NUMSUB", "__sentinel__:hello"}, request_timeout_ms_);
     if (!subscriber_counts)
@@ -234,11 +234,11 @@ class ImportSource {
     if (server.info_field("cluster_enabled") == "1" && !server.is_seshat())
       return connect_to_cluster_masters(server);
     if (options_.should_follow_source || options_.should_finish_import) {
-      if (server.is_seshat())
-        return Error{server.address_text() +
-                     " is a node of Seshat; --follow is for Redis and Valkey"};
       remember_master_and_replicas(server);
-      if (server.info_field("role") != "master")
+      if (server.is_seshat()) {
+        if (Result<void> described = describe_feed_as_backlog(server); !described)
+          return described.error();
+      } else if (server.info_field("role") != "master")
         return Error{server.address_text() + " is a replica, and its master can't be reached"};
     }
     if (!server.is_seshat() && server.info_field("master_link_status") == "down") {
@@ -249,6 +249,27 @@ class ImportSource {
     std::vector<MasterConnection> masters;
     masters.push_back(std::move(server));
     return masters;
+  }
+
+  // Any node of Seshat can be a master. Its INFO describes Raft with Redis' fields, so this function
+  // puts those of the feed before them.
+  [[nodiscard]] Result<void> describe_feed_as_backlog(MasterConnection& node) const {
+    if (node.info_field("feed_max_bytes").empty())
+      return Error{node.address_text() + " has no feed of changes: run SESHAT.FEED SET 1gb there"};
+    if (node.info_field("feed_replid").empty())
+      return Error{node.address_text() +
+                   " has several shards, and --follow needs a source with one"};
+    if (node.info_field("cluster_enabled") == "1")
+      (void)node.call({"SESHAT.FORWARD"}, request_timeout_ms_);
+    // Unlike INFO, this is never out of date.
+    const Result<resp::Value> offset = node.call({"SESHAT.FEED", "OFFSET"}, request_timeout_ms_);
+    if (!offset) return offset.error();
+    node.info_reply.insert(
+        0, "\ncluster_enabled:0\nmaster_replid:" + node.info_field("feed_replid") +
+               "\nmaster_repl_offset:" + std::to_string(offset->integer) +
+               "\nrepl_backlog_first_byte_offset:" +
+               std::to_string(node.info_field_as_number("feed_first_offset") + 1) + "\n");
+    return {};
   }
 
   // Returns the addresses of the server's replicas, from INFO lines such as

@@ -85,6 +85,7 @@ class ImportTarget {
     // See WriteOrigin.
     std::uint64_t replication_offset = 0;
     std::uint32_t database = 0;
+    std::uint64_t transaction_offset = 0;
   };
   // The import state of one shard of the target cluster.
   struct Shard {
@@ -94,6 +95,7 @@ class ImportTarget {
     ImportProgress progress = {};
     std::deque<QueuedCommand> queue = {};
     std::size_t max_batch_commands = kMaxBatchCommands;
+    std::uint64_t too_large_transaction_offset = 0;  // of one that exceeds a log entry's limits
   };
 
   ImportTarget(const Options& options, std::ostream& err)
@@ -214,6 +216,7 @@ class ImportTarget {
     std::size_t master_index = 0;
     std::uint64_t replication_offset = 0;
     std::uint32_t database = 0;
+    std::uint64_t transaction_offset = 0;  // the offset after its MULTI; 0: there is none
   };
 
   // Queues an imported command for the shards that must execute it.
@@ -249,6 +252,7 @@ class ImportTarget {
   void record_skipped_write() {
     for (Shard& shard : shards_) shard.progress.has_skipped_data = true;
   }
+  [[nodiscard]] bool has_split_transaction() const { return has_split_transaction_; }
   [[nodiscard]] bool is_batch_full() const {
     return queued_bytes_ >= kPreferredBatchBytes || queued_command_count_ >= kMaxBatchCommands;
   }
@@ -354,7 +358,8 @@ class ImportTarget {
     if (origin.replication_offset != 0 &&
         origin.replication_offset <= shard.progress.positions[origin.master_index].offset)
       return {};
-    QueuedCommand queued_command{{}, args.size() + 2, origin.replication_offset, origin.database};
+    QueuedCommand queued_command{
+        {}, args.size() + 2, origin.replication_offset, origin.database, origin.transaction_offset};
     resp::Writer out(queued_command.encoded_arguments, resp::Protocol::kResp2);
     out.bulk(std::to_string(target_database_.value_or(origin.database)));
     out.bulk(std::to_string(args.size()));
@@ -377,7 +382,7 @@ class ImportTarget {
   // `reached_position` is set, the batch also records the shard's new position in the replication
   // stream of `master_index`.
   [[nodiscard]] Batch build_next_batch(Shard& shard, std::size_t master_index,
-                                       const ReplicationPosition* reached_position) const {
+                                       const ReplicationPosition* reached_position) {
     Batch batch{&shard, shard.progress};
     const std::size_t max_bytes =
         std::min(2 * kPreferredBatchBytes, limits_.max_request_size_bytes / 2);
@@ -388,6 +393,7 @@ class ImportTarget {
       if (batch_bytes > max_bytes && batch.command_count != 0) break;
     }
     if (reached_position == nullptr) return batch;
+    batch.command_count = avoid_splitting_transaction(shard, batch.command_count);
     ReplicationPosition& position = batch.progress.positions[master_index];
     if (batch.command_count < shard.queue.size()) {
       const QueuedCommand& last_command = shard.queue[batch.command_count - 1];
@@ -397,6 +403,32 @@ class ImportTarget {
       position = *reached_position;
     }
     return batch;
+  }
+
+  // Returns how many of the shard's commands to send in place of `count`. Clients must not see half
+  // of a transaction, so one is split only if a request or a log entry can't hold it.
+  [[nodiscard]] std::size_t avoid_splitting_transaction(const Shard& shard, std::size_t count) {
+    if (count == shard.queue.size()) return count;
+    const auto is_inside = [&](std::size_t i) {
+      return shard.queue[i].transaction_offset != 0 &&
+             shard.queue[i].transaction_offset == shard.queue[count].transaction_offset;
+    };
+    std::size_t first = count;
+    while (first != 0 && is_inside(first - 1)) --first;
+    if (first != 0) return first;
+    std::size_t end = 0;
+    std::size_t bytes = 3 * shard.serialized_progress.size();
+    std::size_t argument_count = kBatchHeaderArgumentCount;
+    for (; end < shard.queue.size() && is_inside(end); ++end) {
+      bytes += shard.queue[end].encoded_arguments.size();
+      argument_count += shard.queue[end].argument_count;
+    }
+    const std::size_t max_bytes = limits_.max_request_size_bytes;
+    if (shard.queue.front().transaction_offset != shard.too_large_transaction_offset &&
+        bytes <= max_bytes && argument_count <= resp::Limits::for_size(max_bytes).max_arguments)
+      return end;
+    has_split_transaction_ = true;
+    return count;
   }
 
   // Sends the batches, and removes the applied commands from the queues. If a batch is too large
@@ -413,6 +445,9 @@ class ImportTarget {
       has_progress_conflict_ = code == ErrorCode::kConflict;
       if (code == ErrorCode::kCommandTooLarge && command_count > 1) {
         shard->max_batch_commands = command_count / 2;
+        const std::uint64_t transaction_offset = shard->queue.front().transaction_offset;
+        if (transaction_offset == shard->queue[command_count - 1].transaction_offset)
+          shard->too_large_transaction_offset = transaction_offset;
         continue;
       }
       if (reply.kind == resp::Kind::kError) return make_batch_error(reply.text, *shard);
@@ -476,6 +511,7 @@ class ImportTarget {
   std::uint64_t last_batch_id_ = std::uint64_t{std::random_device{}()} << 32;
   // Whether the cluster has answered the last batch with a CONFLICT error.
   bool has_progress_conflict_ = false;
+  bool has_split_transaction_ = false;
 };
 
 }  // namespace seshat::cli

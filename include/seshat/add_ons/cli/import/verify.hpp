@@ -165,6 +165,9 @@ class KeyspaceComparison {
       return bytes;
     }
     if (stream_item->front() == "XGROUP" && (*stream_item)[1] == "CREATECONSUMER") return {};
+    // The feed can't set the highest deleted id back to 0-0 (add_ons/types/stream_feed.hpp).
+    if (stream_item->front() == "XSETID" && stream_item->back() == "0-1")
+      stream_item->back() = "0-0";
     // Ignore the arguments after the stream entry id: Redis does not always replicate them.
     if (stream_item->front() == "XGROUP" || stream_item->front() == "XCLAIM")
       stream_item->resize(5);

@@ -1,0 +1,74 @@
+// SPDX-License-Identifier: Apache-2.0
+// seshat/format/feed.hpp - the feed of a shard: what its log entries did, as plain Redis commands.
+//
+// The feed is one sequence of bytes, and every replica has the same. Its latest part is stored in
+// pages of a fixed size, so readers and writers find a page without a search:
+//
+//   row key                        row value
+//   7d  NN NN NN NN NN NN NN NN    the bytes from offset N * kPageBytes on; the last page is shorter
+//
+// One log entry adds this, in RESP. It begins and ends in database 0:
+//
+//   PING 1700000000000     the entry's time, if the last one differs. An idle shard adds only these
+//   MULTI                  if there are several commands
+//   SELECT 2, commands ...
+//   EXEC
+//   SELECT 0
+//
+// Threads: none inside.
+#ifndef SESHAT_FORMAT_FEED_HPP
+#define SESHAT_FORMAT_FEED_HPP
+
+#include <algorithm>
+#include <cstdint>
+#include <string>
+
+#include "seshat/base/bytes.hpp"
+#include "seshat/base/ordered_map.hpp"
+
+namespace seshat {
+
+// Exists since cluster version 2.0.
+struct Feed {
+  static constexpr char kRowPrefix = '\x7d';
+  static constexpr std::uint64_t kPageBytes = 4096;
+  static constexpr std::uint64_t kMinBytes = 1 << 20;
+
+  std::uint64_t max_bytes = 0;  // 0: the feed is off
+  // Changes after a gap. A reader must then copy all keys again.
+  std::uint64_t id = 0;
+  std::uint64_t first_offset = 0;  // of the oldest stored page
+  std::uint64_t end_offset = 0;
+  std::uint64_t time_ms = 0;  // of the last PING
+
+  [[nodiscard]] bool is_on() const { return max_bytes != 0; }
+  // Returns whether the feed would still have its last `kept_bytes` without its oldest page.
+  [[nodiscard]] bool has_page_beyond(std::uint64_t kept_bytes) const {
+    return first_offset + (is_on() ? kPageBytes + kept_bytes : 1) <= end_offset;
+  }
+  // Returns the key of the page that has the byte at `offset`.
+  [[nodiscard]] static std::string row_key(std::uint64_t offset) {
+    std::string key(1, kRowPrefix);
+    append_big_endian(key, offset / kPageBytes, 8);
+    return key;
+  }
+  // Appends about `size_bytes` from `offset` on to `out`, or fewer at the end. Returns false if
+  // those bytes are gone, or can't be read.
+  [[nodiscard]] bool read(const OrderedMap& rows, std::uint64_t offset, std::uint64_t size_bytes,
+                          std::string& out) const {
+    if (offset < first_offset || offset > end_offset) return false;
+    const std::uint64_t end = offset + std::min(size_bytes, end_offset - offset);
+    for (std::string page; offset < end; offset += page.size() - offset % kPageBytes) {
+      if (rows.get(row_key(offset), page) != Lookup::kFound || page.size() <= offset % kPageBytes)
+        return false;
+      out.append(page, offset % kPageBytes);
+    }
+    return true;
+  }
+
+  friend bool operator==(const Feed&, const Feed&) = default;
+};
+
+}  // namespace seshat
+
+#endif  // SESHAT_FORMAT_FEED_HPP

@@ -1,0 +1,110 @@
+"""Redis and a second cluster follow the feed."""
+
+import signal
+
+from backups import done, refused, seshat
+from nodes import HOST, ask
+from resp import Connection, is_error
+from waiting import eventually
+
+from .conftest import Standby
+
+
+def full_copies(cluster):
+    return sum(int(cluster.database(0, node).info("replication")["feed_full_copies"]) for node in cluster.running())
+
+
+def test_redis_follows_through_any_node_without_a_second_copy(start_cluster, start_replica):
+    cluster = start_cluster(3)
+    keys = cluster.with_feed()
+    keys.fill("old", 200)
+    leader = cluster.leader()
+    first, second = (node for node in cluster.running() if node is not leader)
+    replica = start_replica().follow(first)
+    replica.await_writes(keys)
+    keys("EVAL", "redis.call('select', 3) redis.call('sadd', 's', 1, 2, 3) redis.call('spop', 's') return redis.call('xadd', 'x', '*', 'a', 1)", 0)
+    leader.kill()
+    keys = cluster.database(0, cluster.await_writer())
+    keys("INCRBYFLOAT", "sum", 0.1)
+    replica.follow(second).check_equal(keys)
+    assert full_copies(cluster) == 1
+
+
+def test_a_stopped_replica_is_dropped_and_holds_nothing_back(start_cluster, start_replica):
+    cluster = start_cluster(1)
+    keys = cluster.with_feed("1mb")
+    replica = start_replica().follow(keys)
+    replica.await_writes(keys)
+    replica.pause()
+    keys.fill("k", 1000, 40_000)
+    info = keys.info("replication")
+    assert int(info["feed_offset"]) - int(info["feed_first_offset"]) < 1.1 * 2**20
+    replica.process.send_signal(signal.SIGCONT)
+    replica.check_equal(keys)
+    assert full_copies(cluster) == 2
+
+
+def test_a_reshard_ends_the_replication_and_needs_a_new_copy(start_cluster, start_replica):
+    cluster = start_cluster(1)
+    node = cluster.running()[0]
+    assert b"SESHAT.FEED SET" in ask(node.port, "PSYNC", "?", -1)[1]
+    keys = cluster.with_feed()
+    replica = start_replica().follow(node)
+    replica.await_writes(keys)
+    done(node.seshat("reshard", 2, "--force"))
+    keys.fill("k", 100)
+    assert b"one shard" in ask(node.port, "PSYNC", "?", -1)[1]
+    assert eventually(lambda: replica.info()["master_link_status"] == "down")
+    done(node.seshat("reshard", 1, "--force"))
+    replica.check_equal(keys)
+
+
+def test_a_replica_needs_all_databases_and_keeps_needing_its_rights(start_cluster, start_replica):
+    keys = start_cluster(1).with_feed()
+    keys("ACL", "SETUSER", "copy", "on", ">secret", "+psync", "+replconf", "+ping", "db=1")
+    connection = Connection(keys.port)
+    connection.call("AUTH", "copy", "secret")
+    assert connection.call("PSYNC", "?", -1)[1].startswith(b"NOPERM")
+    keys("ACL", "SETUSER", "copy", "alldbs")
+    replica = start_replica(None, "--masteruser", "copy", "--masterauth", "secret").follow(keys)
+    replica.await_writes(keys)
+    keys("ACL", "SETUSER", "copy", "-psync")
+    keys("SET", "private", 1)
+    assert eventually(lambda: replica.info()["master_link_status"] == "down") and replica("DBSIZE") == 0
+
+
+def test_a_standby_shows_only_whole_transactions(start_cluster, folder):
+    source, target = start_cluster(1).with_feed(), start_cluster(1).database(0)
+    script = "for i = 1, 3000 do redis.call('incr', 'k' .. i) end"  # more commands than a usual batch has
+    with Standby(folder, source, target) as standby:
+        standby.await_sync()
+        source.pipeline([("EVAL", script, 0)] * 10)
+        while (counts := target("MGET", "k1", "k3000")) != ["10", "10"]:
+            assert counts[0] == counts[1]
+            standby.check()
+
+
+def test_a_switch_locks_the_old_cluster_which_can_then_follow_the_new(start_cluster, folder):
+    old, new = start_cluster(1).with_feed(), start_cluster(1).with_feed()
+    old("SET", "before", 1)
+    with Standby(folder, old, new) as standby:
+        standby.await_sync()
+        old("SET", "last", 1)
+        done(seshat(*standby.words, "--finish", "--verify"))
+    assert old.error_of("SET", "late", 1).startswith("READONLY") and new("INCR", "last") == 2
+    with Standby(folder, new, old, "--force") as standby:
+        standby.await_sync()
+        done(seshat(*standby.words, "--finish"))
+    assert old("INCR", "last") == 3 and is_error(new.connection.call("INCR", "last"))
+
+
+def test_a_standby_needs_a_feed_and_a_finish_without_it_locks_nothing(start_cluster, folder):
+    old, new = start_cluster(1).database(0), start_cluster(1).database(0)
+    words = ["import", f"redis://{HOST}:{old.port}", "--into", f"{HOST}:{new.port}"]
+    assert "SESHAT.FEED SET" in refused(seshat(*words, "--follow"))
+    old("SESHAT.FEED", "SET", "1mb")
+    with Standby(folder, old, new) as standby:
+        standby.await_sync()
+    old("SET", "missed", 1)
+    assert "writes are missing" in refused(seshat(*words, "--finish", "--timeout", 1))
+    old("SET", "accepted", 1)
