@@ -4,7 +4,7 @@
 #   make JEMALLOC=no        with the system's malloc, even if jemalloc is installed
 #   make LUA=no             without Lua, and so without scripts (EVAL)
 #   make LUA_SRC=FOLDER     with Lua built from FOLDER, the unpacked lua-5.1.5.tar.gz (default: ./lua-5.1.5)
-#   make CXX=clang++        another compiler (g++ 12 or clang 14 and newer); objects in build/clang
+#   make CXX=clang++        another compiler (g++ 16 or clang 22, or newer); objects in build/clang
 #   make CCACHE=            without ccache, which is used if it is installed
 #   make VARIANT=optimized  with -O2 instead of -O1, as in packages
 #   make VARIANT=asan all   a daemon with the sanitizers of `make asan`; also tsan
@@ -57,9 +57,9 @@ endif
 LUA_SRC  ?= $(wildcard lua-5.1.5)
 
 PYTHON       ?= $(firstword $(wildcard /usr/bin/python3) python3)
-CLANGXX      ?= $(shell command -v clang++ || true)
-CLANG_FORMAT ?= $(shell command -v clang-format-19 || echo clang-format)
-CLANG_TIDY   ?= clang-tidy
+CLANGXX      ?= $(shell command -v clang++-22 || command -v clang++ || true)
+CLANG_FORMAT ?= $(shell command -v clang-format-22 || echo clang-format)
+CLANG_TIDY   ?= $(shell command -v clang-tidy-22 || echo clang-tidy)
 PKG_CONFIG   ?= pkg-config
 CCACHE       ?= $(shell command -v ccache || true)
 
@@ -119,7 +119,7 @@ FLAGS_release := -O1
 FLAGS_optimized := -O2
 # The counters are in a mapped file, so they survive kill -9.
 FLAGS_coverage := -O1 -fprofile-instr-generate -fcoverage-mapping -mllvm -runtime-counter-relocation -Wno-unused-command-line-argument
-# Sanitizers confuse g++ 12's -Wmaybe-uninitialized; the release build keeps it.
+# Sanitizers confuse g++'s -Wmaybe-uninitialized; the release build keeps it.
 SANITIZED     := -O1 -g1 -fno-omit-frame-pointer -Wno-maybe-uninitialized
 FLAGS_asan    := $(SANITIZED) -fsanitize=address,undefined -fno-sanitize-recover=all
 FLAGS_tsan    := $(SANITIZED) -fsanitize=thread $(if $(CLANG),,-Wno-tsan)
@@ -171,13 +171,14 @@ NANOPB_CFLAGS ?= $(addprefix -isystem ,$(wildcard /usr/include/nanopb /usr/local
 NANOPB_LIBS   ?= -lprotobuf-nanopb
 NANOPB        ?= $(shell command -v nanopb_generator.py || command -v nanopb_generator || true)
 
-WARNINGS   := -Wall -Wextra -Wpedantic
+# Debian's Abseil, which gRPC includes, triggers a #warning in the standard library.
+WARNINGS   := -Wall -Wextra -Wpedantic -Wno-cpp
 DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED \
                 $(if $(filter yes,$(HTTP)),-DSESHAT_WITH_HTTP) $(if $(filter yes,$(LUA)),-DSESHAT_WITH_LUA)
 INCLUDES    = -Iinclude -I$(GEN) $(patsubst -I%,-isystem %,$(PKG_CFLAGS) $(HTTP_CFLAGS) $(LUA_CFLAGS)) \
                 $(NANOPB_CFLAGS)
 # Without contraction: a * b + c must have the same result on every processor.
-CXX_COMMON  = -std=c++20 -ffp-contract=off $(WARNINGS) $(DEFINES) $(INCLUDES) -Itests
+CXX_COMMON  = -std=c++23 -ffp-contract=off $(WARNINGS) $(DEFINES) $(INCLUDES) -Itests
 CXX_FLAGS   = $(CXX_COMMON) $(FLAGS_$(VARIANT)) $(EXTRA) -pthread $(CPPFLAGS) $(CXXFLAGS)
 CORE_LIBS   = $(NANOPB_LIBS) $(CRYPTO_LIBS) $(if $(filter yes,$(LUA)),$(LUA_LIBS))
 LINK_LIBS   = $(PKG_LIBS) $(if $(filter yes,$(HTTP)),$(HTTP_LIBS)) $(CORE_LIBS) -pthread $(LDLIBS)
@@ -251,8 +252,8 @@ FLAGS_ID = $(strip $(CXX) $(CXX_VERSION) | $(CXX_FLAGS))
 LINK_ID  = $(LDFLAGS) | $(LINK_LIBS) $(CATCH_LIBS) $(ALLOCATOR)
 
 define TOOLCHAIN_PROBE
-#if defined(__clang__) ? __clang_major__ < 14 : __GNUC__ < 12
-#error "Seshat needs g++ 12 or clang 14, or newer"
+#if defined(__clang__) ? __clang_major__ < 22 : __GNUC__ < 16
+#error "Seshat needs g++ 16 or clang 22, or newer. Name one with CXX=, or use conda: see scripts/environment.yml"
 #endif
 #if !__has_include(<asio.hpp>)
 #error "asio is missing: run scripts/deps.sh --build-only"
@@ -356,7 +357,7 @@ $(OWN_LUA): scripts/build-lua $(B)/flags
 
 $(B)/%_shim.so: tests/cluster/%_shim.c $(B)/flags
 	@echo "  SHIM  $@"
-	@$(CXX) -x c -std=gnu11 -O2 -fPIC -shared $< -o $@ -ldl
+	@$(CXX) -x c -std=gnu23 -O2 -fPIC -shared $< -o $@ -ldl
 
 # Of a function that several objects contain, the linker keeps the first copy. Tests are compiled with less
 # optimisation, so the units come before them. For the program, the order does not matter.

@@ -30,8 +30,8 @@ build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-d
   libprotobuf-dev libssl-dev libmicrohttpd-dev libtomlplusplus-dev libnanopb-dev nanopb liblua5.1-0-dev libjemalloc-dev)
 run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2 python3-pytest python3-pytest-xdist)
-check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang=clang++
-  clang-format-19=clang-format-19 clang-tidy=clang-tidy openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
+check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang-22=clang++-22
+  clang-format-22=clang-format-22 clang-tidy-22=clang-tidy-22 patchelf=patchelf openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
   curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep groff-base=groff rclone=rclone
   valgrind=valgrind strace=strace libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
@@ -78,8 +78,8 @@ if [ $with_node = yes ]; then wanted+=("${node_packages[@]}"); fi
 if [ $with_apps = yes ]; then mapfile -t -O ${#wanted[@]} wanted < <(apps_packages); fi
 
 # For `make fuzz`. Where clang brings it along, there is no package of its own.
-fuzzer_package=libclang-rt-dev
-have_fuzzer() { compgen -G "$(clang++ -print-resource-dir 2>/dev/null)/lib/*/libclang_rt.fuzzer*" >/dev/null; }
+fuzzer_package=libclang-rt-22-dev
+have_fuzzer() { compgen -G "$(clang++-22 -print-resource-dir 2>/dev/null)/lib/*/libclang_rt.fuzzer*" >/dev/null; }
 
 missing_debian_packages() {
   local entry name installed
@@ -106,10 +106,10 @@ install_debian_packages() {
   as_root+=(env DEBIAN_FRONTEND=noninteractive)
   # This may fail because of an unrelated package source. The installation shows what is really missing.
   "${as_root[@]}" apt-get update || echo "apt-get update failed; continuing with the existing package lists" >&2
-  # Older releases lack these two.
+  # Some releases lack these.
   local package packages=()
   for package in "$@"; do
-    case $package in $fuzzer_package | clang-format-19) apt-cache show "$package" >/dev/null 2>&1 || continue ;; esac
+    case $package in $fuzzer_package | clang*-22) apt-cache show "$package" >/dev/null 2>&1 || continue ;; esac
     packages+=("$package")
   done
   set -- "${packages[@]}"
@@ -147,7 +147,7 @@ missing_elsewhere() {
     "${PKG_CONFIG:-pkg-config}" --exists $package 2>/dev/null || echo "$package (pkg-config does not find it)"
   done
   compiler=${CXX:-$(command -v g++ || command -v clang++ || true)}
-  if [ -z "$compiler" ]; then echo "g++ 12 or clang 14, or newer"; return; fi
+  if [ -z "$compiler" ]; then echo "g++ 16 or clang 22, or newer"; return; fi
   command -v nanopb_generator >/dev/null || command -v nanopb_generator.py >/dev/null || echo "nanopb's generator"
   have_header pb.h || have_header nanopb/pb.h || echo "nanopb (pb.h)"
   have_header asio.hpp || echo "asio (asio.hpp)"
@@ -206,7 +206,7 @@ is_too_old() (
 
 if command -v apt-get >/dev/null && command -v dpkg-query >/dev/null && ! has_own_libraries; then
   if is_too_old; then
-    echo "The libraries of this system are too old: Seshat needs Debian 12 or Ubuntu 24.04. $use_conda" >&2
+    echo "The libraries of this system are too old: Seshat needs those of Debian 12 or Ubuntu 24.04. $use_conda" >&2
     exit 1
   fi
   mapfile -t missing < <(missing_debian_packages)

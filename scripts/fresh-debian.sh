@@ -1,4 +1,4 @@
-# A new Debian in a folder, with only git, make and g++. scripts/fresh-machine and scripts/arm64-test include this.
+# A new Debian in a folder, with only git, make and GCC 16. scripts/fresh-machine and scripts/arm64-test include this.
 #
 #   make_fresh_debian    creates it in $dir, and copies this checkout to /root/seshat in it
 #   inside COMMAND...    runs a command there
@@ -34,7 +34,7 @@ fresh_debian_option() {
 }
 
 inside() {
-  chroot "$dir" /usr/bin/env -i HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 \
+  chroot "$dir" /usr/bin/env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 \
     DEBIAN_FRONTEND=noninteractive "$@"
 }
 
@@ -78,6 +78,17 @@ mount_system_folders() {
   ln -sfn pts/ptmx "$dir/dev/ptmx"
 }
 
+# Debian 12 and 13 lack GCC 16, so it comes from conda-forge. It uses the headers and libraries of the Debian.
+# Arguments: conda's name of the target, the folder, and the prefix of the commands.
+install_gcc() {
+  local tool
+  micromamba create --yes --quiet --prefix "$dir$2" --relocate-prefix "$2" -c conda-forge "gxx_impl_$1=16" >/dev/null
+  for tool in gcc:gcc cc:gcc g++:g++ c++:g++; do
+    printf '#!/bin/sh\nexec %s/bin/*-conda-linux-gnu-%s --sysroot=/ "$@"\n' "$2" "${tool#*:}" |
+      install -m 755 /dev/stdin "$dir/usr/local/bin/${3:-}${tool%:*}"
+  done
+}
+
 copy_checkout() {
   if [ $worktree = no ]; then git clone -q --no-hardlinks "$root" "$dir/root/seshat"; return; fi
   mkdir -p "$dir/root/seshat"
@@ -94,6 +105,7 @@ make_fresh_debian() {
   esac
   [ "$(id -u)" = 0 ] || die "needs root, for debootstrap and chroot"
   command -v debootstrap >/dev/null || die "needs debootstrap: apt-get install debootstrap"
+  command -v micromamba >/dev/null || die "needs micromamba, for GCC 16: see https://mamba.readthedocs.io"
   dir=$(realpath -m "${dir:-$(mktemp -d /var/tmp/seshat-fresh.XXXXXX)}")
   mkdir -p "$dir"
   [ -z "$(ls -A "$dir")" ] || die "$dir is not empty"
@@ -112,6 +124,9 @@ make_fresh_debian() {
     inside apt-get update -qq
     inside apt-get install -y -qq --no-install-recommends git make g++ ca-certificates >/dev/null
     inside apt-get clean
+    install_gcc "linux-$(uname -m | sed s/x86_//)" /opt/gcc
+    echo /opt/gcc/lib >"$dir/etc/ld.so.conf.d/00-gcc.conf"
+    inside ldconfig
     if [ -n "$tarball" ]; then tar -C "$dir" --one-file-system -caf "$tarball" .; fi
   fi
   copy_checkout

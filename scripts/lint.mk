@@ -31,7 +31,7 @@ $(H)/copied/%.ok: include/seshat/%.hpp $(B)/flags
 	@rm -rf $(@:.ok=) && mkdir -p $(@:.ok=) && cp $< $(@:.ok=)/
 	@echo "  COPY  $<"
 	@printf '#include "%s"\n' $(<F) $(<F) > $(@:.ok=)/copy.cpp
-	@cd $(@:.ok=) && $(HEADER_CXX) -std=c++20 $(WARNINGS) -Werror $(COLOUR) -fsyntax-only copy.cpp
+	@cd $(@:.ok=) && $(HEADER_CXX) -std=c++23 $(WARNINGS) -Werror $(COLOUR) -fsyntax-only copy.cpp
 	@touch $@
 
 # The object is linked twice on purpose.
@@ -63,8 +63,8 @@ lint: ## check format, layers, clang-tidy and compiler warnings
 # Made first, because the parallel makes of `lint` would otherwise make these at the same time.
 prepare: $(GEN_HDRS) $(B)/flags
 
-HAS_FORMATTER = [[ $$($(CLANG_FORMAT) --version 2>/dev/null) == *'version 19.'* ]]
-NO_FORMATTER := it needs clang-format 19, because other versions format some lines differently
+HAS_FORMATTER = [[ $$($(CLANG_FORMAT) --version 2>/dev/null) == *'version 22.'* ]]
+NO_FORMATTER := it needs clang-format 22, because other versions format some lines differently
 
 lint-format:
 	@if $(HAS_FORMATTER); then $(CLANG_FORMAT) --dry-run -Werror --style=file $(FORMAT_SRCS); \
@@ -114,6 +114,6 @@ tidy/%: include/seshat/%.hpp $(B)/flags | $(GEN_HDRS)
 
 -include $(CLANG_OK:.ok=.d) $(PLAIN_OK:.ok=.d) $(TIDY_OK:.ok=.d)
 
-format: ## format all sources with clang-format 19
+format: ## format all sources with clang-format 22
 	@$(HAS_FORMATTER) || { echo "make format: $(NO_FORMATTER)" >&2; exit 1; }
 	@$(CLANG_FORMAT) -i --style=file $(FORMAT_SRCS)

@@ -12,7 +12,7 @@ get_filename_component(seshat_prefix "${CMAKE_CURRENT_LIST_DIR}/../../.." ABSOLU
 if(NOT TARGET seshat::core)
   add_library(seshat::core INTERFACE IMPORTED)
   target_include_directories(seshat::core INTERFACE "${seshat_prefix}/include")
-  target_compile_features(seshat::core INTERFACE cxx_std_20)
+  target_compile_features(seshat::core INTERFACE cxx_std_23)
   add_library(seshat::service INTERFACE IMPORTED)
   target_link_libraries(seshat::service INTERFACE seshat::core -pthread)
 endif()

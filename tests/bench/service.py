@@ -30,7 +30,7 @@ def main(parser):
     parser.add_argument("--seconds", type=float, default=2, help="of each measurement")
     parser.set_defaults(keys=1000, value_size=8, warm_up=0.3)
     settings = parser.parse_args()
-    subprocess.run([*shlex.split(os.environ.get("CXX", "c++")), "-std=c++20", "-O1", "-Iinclude", "docs/examples/counter.cpp", "-o", Counter.program],
+    subprocess.run([*shlex.split(os.environ.get("CXX", "c++")), "-std=c++23", "-O1", "-Iinclude", "docs/examples/counter.cpp", "-o", Counter.program],
                    cwd=ROOT, check=True)  # fmt: skip
     with Counter(OUTPUT / "data-counter") as counter, peers.Seshat(OUTPUT / "data") as seshat:
         pairs = [(per_second(settings, counter, ["--command", "incr"], 50, 1), per_second(settings, seshat, [], 50, 1)) for _ in range(settings.rounds)]

@@ -89,6 +89,6 @@ def test_javascript(script, javascript_clients, environment):
 
 def test_hiredis(environment, folder):
     flags = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis"], text=True).split()
-    subprocess.run([os.environ.get("CC", "cc"), "-std=c11", "-O1", "-Wall", "-Wextra", "-Werror", HERE / "hiredis.c", *flags,
+    subprocess.run([os.environ.get("CC", "cc"), "-std=c23", "-O1", "-Wall", "-Wextra", "-Werror", HERE / "hiredis.c", *flags,
                     "-o", folder / "hiredis"], check=True)  # fmt: skip
     check([folder / "hiredis"], environment)

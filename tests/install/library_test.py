@@ -21,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs" / "examples"
 MAKE = shlex.split(os.environ.get("MAKE", "make"))
 CXX = shlex.split(os.environ.get("CXX", "c++"))
-FLAGS = ["-std=c++20", "-O0", "-Wall", "-Wextra", "-Wpedantic", "-Werror"]
+FLAGS = ["-std=c++23", "-O0", "-Wall", "-Wextra", "-Wpedantic", "-Werror"]
 PATIENCE_S = 60
 
 # What each program prints. The server runs until it is stopped, and has a check of its own.
@@ -136,7 +136,7 @@ def test_fetch_content_gives_the_core(build):
     lines = re.search(r"```cmake\n(.*?)```", (ROOT / "docs/embedding.md").read_text(), re.DOTALL)[1]
     build.mkdir()
     (build / "main.cpp").write_text(USES_CORE.replace('"seshat_core.hpp"', "<seshat/raft.hpp>\n#include <seshat/resp.hpp>\n#include <seshat/slots.hpp>"))
-    (build / "CMakeLists.txt").write_text("cmake_minimum_required(VERSION 3.20)\nproject(mine CXX)\nadd_executable(my_program main.cpp)\n"
+    (build / "CMakeLists.txt").write_text("cmake_minimum_required(VERSION 4.4)\nproject(mine CXX)\nadd_executable(my_program main.cpp)\n"
                                           + lines.replace("/path/to/seshat", str(ROOT)))  # fmt: skip
     run("cmake", "-S", build, "-B", build / "out", f"-DCMAKE_CXX_COMPILER={CXX[-1]}")
     run("cmake", "--build", build / "out")

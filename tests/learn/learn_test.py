@@ -142,7 +142,7 @@ def lab(tmp_path_factory):
     source = source.replace("namespace seshat::raft {\n", "namespace seshat::raft {\n" + chosen, 1)
     (folder / "seshat").mkdir()
     (folder / "seshat/raft.hpp").write_text(source)
-    command = [*shlex.split(os.environ.get("CXX", "c++")), "-std=c++20", "-O0", f"-I{folder}", "-Iinclude",
+    command = [*shlex.split(os.environ.get("CXX", "c++")), "-std=c++23", "-O0", f"-I{folder}", "-Iinclude",
                "docs/learn/lab/main.cpp", "-o", str(folder / "lab")]  # fmt: skip
     status, _, errors = run(command)
     if status != 0:

@@ -46,7 +46,7 @@ def test_the_code_of_the_pages_compiles_and_counts(folder):
     core, *others = re.findall(r"```cpp\n(.*?)```", (ROOT / "docs/service.md").read_text(), re.DOTALL)
     assert core in (ROOT / "README.md").read_text() and re.search(r"struct .*} counter;", core, re.DOTALL)[0] in EXAMPLE.read_text()
     source = "".join([core, *others]).replace("7001", str(free_port()))
-    subprocess.run(["c++", "-std=c++20", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
+    subprocess.run(["c++", "-std=c++23", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
     assert [subprocess.check_output([folder / "main"], cwd=folder, text=True, timeout=60) for _ in range(2)] == ["1\n", "2\n"]
 
 
@@ -57,7 +57,7 @@ def test_the_exercise_of_lesson_11_needs_all_three_fixes(folder):
         source = (ROOT / "docs/learn/exercises/lottery.cpp").read_text()
         for old, new in chosen:
             source = source.replace(old, new)
-        subprocess.run(["c++", "-std=c++20", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
+        subprocess.run(["c++", "-std=c++23", "-Iinclude", "-xc++", "-", "-o", folder / "main"], input=source, text=True, cwd=ROOT, check=True)
         output = subprocess.run([folder / "main"], capture_output=True, text=True, timeout=300, check=False).stdout
         assert output == "All members agree.\n" if chosen == fixes else re.match(r"seed \d+, after command \d+", output)
 

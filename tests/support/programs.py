@@ -9,8 +9,8 @@ import pytest
 
 
 def need_node():
-    if not shutil.which("node") or int(subprocess.check_output(["node", "--version"], text=True)[1:].split(".")[0]) < 20:
-        pytest.skip("there is no Node.js 20 or newer")
+    if not shutil.which("node") or int(subprocess.check_output(["node", "--version"], text=True)[1:].split(".")[0]) < 26:
+        pytest.skip("there is no Node.js 26 or newer")
 
 
 def from_conda(package, program):

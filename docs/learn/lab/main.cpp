@@ -1,7 +1,7 @@
 // The lab: plays scenes with a few Raft nodes, and tells what happens. `make lesson` and `make exercise`
 // start it.
 //
-//   c++ -std=c++20 -Iinclude docs/learn/lab/main.cpp -o lab
+//   c++ -std=c++23 -Iinclude docs/learn/lab/main.cpp -o lab
 //   ./lab docs/learn/scenes/1-election.scene
 #include <unistd.h>
 

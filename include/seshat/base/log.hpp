@@ -38,6 +38,7 @@
 #include <map>
 #include <memory>
 #include <mutex>
+#include <source_location>
 #include <string>
 #include <string_view>
 #include <type_traits>
@@ -88,17 +89,6 @@ struct LogField {
 };
 
 using LogFields = std::initializer_list<LogField>;
-
-// The place of a logging call. std::source_location would need clang 16.
-struct SourceLine {
-  const char* file;
-  int line;
-
-  // Returns the place of the caller, if it is used as a default argument.
-  static SourceLine current(const char* file = __builtin_FILE(), int line = __builtin_LINE()) {
-    return {file, line};
-  }
-};
 
 // A callback that receives one complete log line with its '\n'. The callback runs on any thread
 // that logs, and must not throw.
@@ -159,23 +149,23 @@ class Logger {
   }
 
   void log(LogLevel level, std::string_view message, LogFields fields = {},
-           SourceLine source = SourceLine::current()) const {
+           std::source_location source = std::source_location::current()) const {
     if (is_enabled(level)) write_rate_limited(level, message, fields, source);
   }
   void debug(std::string_view message, LogFields fields = {},
-             SourceLine source = SourceLine::current()) const {
+             std::source_location source = std::source_location::current()) const {
     if (is_enabled(LogLevel::kDebug)) write_rate_limited(LogLevel::kDebug, message, fields, source);
   }
   void info(std::string_view message, LogFields fields = {},
-            SourceLine source = SourceLine::current()) const {
+            std::source_location source = std::source_location::current()) const {
     if (is_enabled(LogLevel::kInfo)) write_rate_limited(LogLevel::kInfo, message, fields, source);
   }
   void warn(std::string_view message, LogFields fields = {},
-            SourceLine source = SourceLine::current()) const {
+            std::source_location source = std::source_location::current()) const {
     if (is_enabled(LogLevel::kWarn)) write_rate_limited(LogLevel::kWarn, message, fields, source);
   }
   void error(std::string_view message, LogFields fields = {},
-             SourceLine source = SourceLine::current()) const {
+             std::source_location source = std::source_location::current()) const {
     if (is_enabled(LogLevel::kError)) write_rate_limited(LogLevel::kError, message, fields, source);
   }
 
@@ -202,14 +192,14 @@ class Logger {
 
   // Writes a log line, unless the rate limit for repeated messages suppresses it.
   void write_rate_limited(LogLevel level, std::string_view message, LogFields fields,
-                          SourceLine source) const {
+                          std::source_location source) const {
     if (!has_rate_limit_ || !shared_state_->is_rate_limit_enabled ||
         passes_rate_limit(level, message)) {
       write_line(level, component_, message, fields, source);
     }
   }
   void write_line(LogLevel level, LogComponent component, std::string_view message,
-                  LogFields fields, SourceLine source) const;
+                  LogFields fields, std::source_location source) const;
   // Counts a log line for rate limiting. Returns false if the line must be suppressed, because too
   // many lines had the same message in the current second.
   [[nodiscard]] bool passes_rate_limit(LogLevel level, std::string_view message) const;
@@ -363,8 +353,8 @@ inline void append_text_line_start(std::string& out, std::chrono::system_clock::
 }
 
 inline void append_json_line_start(std::string& out, std::chrono::system_clock::time_point time,
-                                   LogLevel level, LogComponent component, SourceLine source,
-                                   std::string_view message) {
+                                   LogLevel level, LogComponent component,
+                                   std::source_location source, std::string_view message) {
   out += "{\"time\":\"";
   append_timestamp(out, time);
   out += "\",\"level\":\"";
@@ -374,13 +364,13 @@ inline void append_json_line_start(std::string& out, std::chrono::system_clock::
   out += "\",\"thread\":";
   append_json_string(out, this_thread_name());
   constexpr std::string_view kHeaderFolder = "include/";
-  const std::string_view file = source.file;
+  const std::string_view file = source.file_name();
   const std::size_t folder_at = file.rfind(kHeaderFolder);
   out += ",\"file\":";
   append_json_string(out, folder_at == std::string_view::npos
                               ? file
                               : file.substr(folder_at + kHeaderFolder.size()));
-  out += ",\"line\":" + std::to_string(source.line);
+  out += ",\"line\":" + std::to_string(source.line());
   out += ",\"message\":";
   append_json_string(out, message);
 }
@@ -411,7 +401,8 @@ inline void Logger::report_suppressed_lines() const {
   for (const auto& [message, counter] : previous_counters) {
     if (counter.suppressed_count == 0) continue;
     write_line(counter.level, counter.component, "repeated lines were left out",
-               {{"event", message}, {"lines", counter.suppressed_count}}, SourceLine::current());
+               {{"event", message}, {"lines", counter.suppressed_count}},
+               std::source_location::current());
   }
 }
 
@@ -434,7 +425,7 @@ inline bool Logger::passes_rate_limit(LogLevel level, std::string_view message) 
 }
 
 inline void Logger::write_line(LogLevel level, LogComponent component, std::string_view message,
-                               LogFields fields, SourceLine source) const {
+                               LogFields fields, std::source_location source) const {
   const auto now = std::chrono::system_clock::now();
   const bool is_json = format_ == LogFormat::kJson;
   std::string line;
