@@ -238,7 +238,7 @@ def _():
 @check("--hotkeys says why it can't work")
 def _():
     terminal = Terminal("-h", HOST, "-p", str(LEADER), "--hotkeys")
-    terminal.expect("because it never evicts keys")
+    terminal.expect("Seshat has no such policy")
     equal(os.waitstatus_to_exitcode(terminal.end()), 1)
 
 
