@@ -90,7 +90,7 @@ $(SUITE_TESTS): %-test: $(if $(SESHAT_BIN),,all)
 	$(if $(TEST),$(error TEST selects tests in C++; here, use ARGS='-k NAME'))
 	@$(call $(if $(IS_LONG),long_tests,short_tests),tests/$* $(MARKS))
 
-aging-test clients-test security-test: $(SHIMS)
+aging-test clients-test feed-test security-test: $(SHIMS)
 hosts-test: $(B)/relay $(SHIMS) $(if $(IS_LONG),$(B)/bench_load $(CLUSTER_BIN))
 service-test: $(B)/relay
 add_ons-test: $(EXAMPLES)
@@ -147,7 +147,7 @@ fuzz:
 	@mkdir -p build/fuzz
 	@printf '%s\n' "$$FUZZ_PROBE" | $(or $(CLANGXX),false) -fsanitize=fuzzer,address,undefined \
 	  -x c++ - -o build/fuzz/probe 2>build/fuzz/probe.log || { \
-	  echo "fuzzing needs clang with its libFuzzer (clang, libclang-rt-dev): run \`make deps\`" >&2; exit 1; }
+	  echo "fuzzing needs clang with its libFuzzer (clang-22, libclang-rt-22-dev): run \`make deps\`" >&2; exit 1; }
 	@$(MAKE) VARIANT=fuzz CXX=$(CLANGXX) fuzz-binary
 	@FUZZ_BIN=build/fuzz-clang/fuzz FUZZ_SECONDS=$(FUZZ_SECONDS) scripts/fuzz $(FUZZ)
 	@$(if $(FUZZ),,$(MAKE) fuzz-test LONG=1 ARGS='-m "" --seconds $(FUZZ_SECONDS)')

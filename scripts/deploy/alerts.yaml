@@ -138,6 +138,25 @@ groups:
             `seshat status` shows the last one, and `journalctl -u seshat-backup` why the timer fails. If there never
             was one, set up regular backups (docs/backup.md). Adjust the 26 hours to your schedule.
 
+      - alert: SeshatFeedArchiveIsBehind
+        expr: time() - max by (job) (seshat_feed_archived_timestamp_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The changes of keys are no longer archived
+          description: >-
+            The log of `seshat backup --feed` says why; see `journalctl -u seshat-archive`. It continues without a gap
+            as long as the feed has the changes. If you have stopped it for good, run SESHAT.FEED DEL.
+
+      - alert: SeshatFeedArchiveHasGap
+        expr: time() - max by (job) (seshat_feed_archive_gap_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The archive of keys has a gap
+          description: >-
+            Keys can't be restored to the times between the gap and the next backup, which begins by itself.
+            `seshat archive DIR` shows them. If the feed was too small, enlarge it with SESHAT.FEED SET.
+
       - alert: SeshatCertificateExpires
         expr: seshat_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

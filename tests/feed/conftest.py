@@ -1,6 +1,8 @@
 """Clusters with a feed, and the servers that follow them."""
 
+import re
 import time
+import urllib.request
 
 import pytest
 from backups import done, seshat
@@ -58,6 +60,38 @@ class Standby(Process):
 
     def await_sync(self):
         assert eventually(lambda: "in sync" in self.log.read_text() or self.check(), 30)
+
+
+class Archiver(Process):
+    """`seshat backup --feed`. `with` waits for its first backup."""
+
+    def __init__(self, folder, nodes, *flags, to=None, every="1h", size="64mb"):
+        self.to = to or folder / "backups"
+        addresses = ",".join(f"{HOST}:{node.port}" for node in nodes)
+        command = [SESHAT, "backup", self.to, "--every", every, "--feed", size, "--addr", addresses, *flags]
+        super().__init__(command, folder / f"archiver-{time.monotonic_ns()}.log")
+
+    def __enter__(self):
+        self.start().await_backups(1)
+        return self
+
+    def await_backups(self, count):
+        assert eventually(lambda: self.log.read_text().count("taken at") >= count or self.check(), 60), self.end_of_log()
+
+    def files(self):
+        return sorted(self.to.glob("feed-*/*.feed"))
+
+
+def metric(node, name):
+    with urllib.request.urlopen(f"http://{HOST}:{node.http_port}/metrics", timeout=10) as page:
+        found = re.search(rf"^{name} (\d+)$", page.read().decode(), re.MULTILINE)
+    return int(found[1]) if found else None
+
+
+def await_archive(node, write, ahead_s=0):
+    """Returns when all earlier writes are archived. Files come less often without `write`."""
+    now = time.time() + ahead_s
+    assert eventually(lambda: [write(), time.sleep(0.1)] and (metric(node, "seshat_feed_archived_timestamp_seconds") or 0) > now, 60)
 
 
 class FeedCluster(Cluster):

@@ -84,6 +84,14 @@ def test_a_standby_shows_only_whole_transactions(start_cluster, folder):
             standby.check()
 
 
+def test_a_standby_copies_again_after_a_gap(start_cluster, folder):
+    source, target = start_cluster(1).with_feed(), start_cluster(1).database(0)
+    with Standby(folder, source, target) as standby:
+        standby.await_sync()
+        source.pipeline([("SESHAT.FEED", "DEL"), ("SET", "unseen", 1), ("SESHAT.FEED", "SET", "1mb")])
+        assert eventually(lambda: target("GET", "unseen") == "1" or standby.check())
+
+
 def test_a_switch_locks_the_old_cluster_which_can_then_follow_the_new(start_cluster, folder):
     old, new = start_cluster(1).with_feed(), start_cluster(1).with_feed()
     old("SET", "before", 1)
@@ -92,6 +100,7 @@ def test_a_switch_locks_the_old_cluster_which_can_then_follow_the_new(start_clus
         old("SET", "last", 1)
         done(seshat(*standby.words, "--finish", "--verify"))
     assert old.error_of("SET", "late", 1).startswith("READONLY") and new("INCR", "last") == 2
+    assert old.error_of("FUNCTION", "FLUSH").startswith("READONLY")
     with Standby(folder, new, old, "--force") as standby:
         standby.await_sync()
         done(seshat(*standby.words, "--finish"))

@@ -82,6 +82,15 @@ def test_the_values_of_a_site_reach_all_pods_but_no_selector():
     assert (scrape["scheme"], scrape["basicAuth"]["password"]["name"]) == ("https", "seshat-prometheus")
 
 
+def test_a_deployment_archives_the_feed_in_place_of_the_job():
+    objects = yaml.safe_load_all(render("backup.to=/backups,backup.claim=disk,backup.feed=2gb"))
+    (backup,) = (each for each in objects if each and each["metadata"]["name"] == "seshat-backup")
+    pod = backup["spec"]["template"]
+    assert backup["kind"] == "Deployment" and backup["spec"]["selector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    assert " ".join(pod["spec"]["containers"][0]["args"]).startswith("backup /backups --every 1h --feed 2gb --keep 24 ")
+    assert {"name": "backups", "mountPath": "/backups"} in pod["spec"]["containers"][0]["volumeMounts"]
+
+
 def test_the_chart_renders_valid_settings_and_alerts(folder):
     values = r"replicas=5,shards=4,monitoring.enabled=true,backup.to=s3://bucket/kv,settings.raft\.max_log_size_bytes=900000000"
     text = render(values)

@@ -102,7 +102,7 @@ def test_unit_is_valid_and_hardened(prefix, folder):
 
 def test_backup_units_are_valid(prefix, folder):
     need("systemd-analyze")
-    for name in ("seshat-backup.service", "seshat-backup.timer"):
+    for name in ("seshat-archive.service", "seshat-backup.service", "seshat-backup.timer"):
         (folder / name).write_text((prefix / "lib/systemd/system" / name).read_text().replace("/opt/seshat", str(prefix)))
     assert subprocess.check_output(["systemd-analyze", "verify", "--man=no", *folder.iterdir()], stderr=subprocess.STDOUT) == b""
 

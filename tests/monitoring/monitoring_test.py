@@ -154,6 +154,8 @@ def check_queries(prometheus, use=lambda: None, sql=False):
         if (group["name"] == "seshat-sql") != sql:
             continue
         for rule in group["rules"]:
+            if "FeedArchive" in rule["alert"]:  # tests/feed has their metrics
+                continue
             unknown = [metric for metric in METRIC.findall(rule["expr"]) if not prometheus.query(metric)]
             claim(not unknown, f"alert {rule['alert']}: all metrics have series", f"none: {', '.join(unknown)}")
 
@@ -195,6 +197,12 @@ def check_alert(folder, alert, bad, good, prefix=""):
 def test_sql_alerts(folder):
     for name, (bad, good) in SQL_ALERTS.items():
         check_alert(folder, f"SeshatSql{name}", bad, good, "seshat_sql_")
+
+
+def test_alerts_for_the_archive_of_the_feed(folder):
+    """In promtool, the time begins at 0."""
+    check_alert(folder, "SeshatFeedArchiveIsBehind", {"archived_timestamp_seconds": "1"}, {"archived_timestamp_seconds": "0+60"}, "seshat_feed_")
+    check_alert(folder, "SeshatFeedArchiveHasGap", {"gap_timestamp_seconds": "1"}, {"gap_timestamp_seconds": "0"}, "seshat_feed_archive_")
 
 
 def test_alert_for_a_shard_without_a_leader(folder):

@@ -15,6 +15,17 @@
 //   EXEC
 //   SELECT 0
 //
+// Among its commands, an entry may have notes. Each is a PING with a text, which a replica ignores.
+// A restore needs them to merge the feeds of several shards (add_ons/feed/merge.hpp):
+//
+//   commit ID SHARD...      it decides a transaction that also writes to these shards
+//   finish ID SHARD OFFSET  it is a part of a transaction that SHARD has decided. The keys were
+//                           locked since OFFSET of this feed
+//   after SHARD OFFSET      keys arrive from SHARD, whose feed has their changes up to OFFSET
+//   moved                   a move has ended
+//   outbox BATCH ROW...     it runs these commands of at_commit. One with "-" in front has failed
+//   rule COMMAND            it changes a budget or an event stream. COMMAND is in RESP
+//
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_FEED_HPP
 #define SESHAT_FORMAT_FEED_HPP
@@ -33,6 +44,8 @@ struct Feed {
   static constexpr char kRowPrefix = '\x7d';
   static constexpr std::uint64_t kPageBytes = 4096;
   static constexpr std::uint64_t kMinBytes = 1 << 20;
+  // All replication ids of one cluster begin with the same digits.
+  static constexpr std::size_t kClusterDigits = 20;
 
   std::uint64_t max_bytes = 0;  // 0: the feed is off
   // Changes after a gap. A reader must then copy all keys again.
@@ -40,6 +53,9 @@ struct Feed {
   std::uint64_t first_offset = 0;  // of the oldest stored page
   std::uint64_t end_offset = 0;
   std::uint64_t time_ms = 0;  // of the last PING
+  // What `seshat backup --feed` has reported. Only shard 1 has these Unix times.
+  std::uint64_t archived_until_ms = 0;
+  std::uint64_t archive_gap_at_ms = 0;
 
   [[nodiscard]] bool is_on() const { return max_bytes != 0; }
   // Returns whether the feed would still have its last `kept_bytes` without its oldest page.

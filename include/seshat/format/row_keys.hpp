@@ -62,6 +62,8 @@ inline constexpr char kDatabaseExpiryRowPrefix = '\x21';
 inline constexpr char kLastRemovalRowPrefix = '\x30';
 // The key of the row that stores the progress of an import (add_ons/backup/import_commands.hpp).
 inline constexpr std::string_view kImportProgressRowKey = "\x79";
+// How that row begins in a cluster that was locked for a switch to its standby.
+inline constexpr std::string_view kSwitchedProgressPrefix = "following switched";
 inline constexpr std::size_t kValueRowKeyHeaderBytes = 9;  // size of the prefix, slot and hash
 // The size of the prefix, expiry time, slot and hash in a key of the expiry index.
 inline constexpr std::size_t kExpiryRowKeyHeaderBytes = 17;

@@ -64,7 +64,8 @@ struct MoveStep {
   bool is_move_committed = false;  // in a kFinish step: whether the move succeeded
   // The target shard's key counts; set in the source's kFinish.
   std::vector<KeyCount> moved_key_counts = {};
-  std::string rules = {};  // in a kComplete step: the source's encoded DatabaseRules
+  std::string rules = {};     // in a kComplete step: the source's encoded DatabaseRules
+  GroupId source_shard = {};  // in a kComplete step, since 2.0
 };
 
 // Records which keys a shard serves, and the state of the shard's latest move.
@@ -156,6 +157,9 @@ struct CommitStep {
   // Since 1.2: how much longer than usual a prepared shard waits for the decision.
   std::uint64_t extra_timeout_ms = 0;
   bool is_slow = false;  // since 1.2: its commands have StepBudget::kLarge
+  // Since 2.0, for the feed. In a kCommit step: those of `other_shards` that write. In a kPrepare
+  // step: the shard itself, if it writes.
+  std::vector<GroupId> writing_shards = {};
 
   // Returns whether this kind of step carries the transaction's commands for its shard.
   [[nodiscard]] bool has_commands() const {
@@ -170,6 +174,7 @@ struct TransactionRow {
   std::uint64_t time_ms = 0;
   // The encoded Operation that prepared or decided the transaction.
   std::string_view operation;
+  std::uint64_t feed_offset = 0;  // the end of the shard's feed before that entry
 };
 
 [[nodiscard]] constexpr bool is_two_phase_commit_step(OperationType type) {

@@ -400,7 +400,9 @@ class Keyspace {
   void attach_observer(FeedRecorder& feed) { feed_ = &feed; }
   // Returns null while the feed is off.
   [[nodiscard]] FeedRecorder* feed() const { return feed_; }
-  void set_feed_limit(std::uint64_t max_bytes) { seshat::set_feed_limit(applied_state_, max_bytes); }
+  void set_feed_limit(std::uint64_t max_bytes) {
+    seshat::set_feed_limit(applied_state_, max_bytes);
+  }
   // Adds a command for the selected database, if the feed is on. See kFeedByHandler.
   void add_to_feed(std::initializer_list<std::string_view> words,
                    FeedRecorder::Words more_words = {}) {

@@ -157,7 +157,8 @@ inline bool needs_all_databases(const Command& command, Args args) {
   // These are not sent to every shard, so they have another AccessScope. BCAST reports the names
   // of the keys that change in any database.
   return command.name == "sync" || command.name == "psync" || command.name == "seshat.backup" ||
-         command.name.starts_with("seshat.import|") || starts_broadcast_tracking(command, args);
+         command.name == "seshat.archive" || command.name.starts_with("seshat.import|") ||
+         starts_broadcast_tracking(command, args);
 }
 
 inline bool uses_selected_database(const Command& command) {

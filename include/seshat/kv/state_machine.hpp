@@ -429,7 +429,9 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message,
                                        &state_.rules.event_streams);
   keyspace.attach_observer(key_event_collector_);
-  if (state_.rules.feed.id != 0) keyspace.attach_observer(feed_recorder_ = {});
+  // A move may turn the feed of a new shard on.
+  if (state_.rules.feed.id != 0 || decoded_operation_.type == OperationType::kMoveStep)
+    keyspace.attach_observer(feed_recorder_ = {});
   const bool is_origin_awaited = options.awaited_entries.includes(decoded_operation_.origin);
   const bool is_reply_awaited = is_origin_awaited || options.awaited_entries.includes(entry.index);
   Result<Outcome> outcome =
@@ -783,6 +785,11 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
   const Budget script_budget{
       max_script_reply_bytes,
       max_script_reply_bytes * Keyspace::kWriteToCopyCostRatio};  // limits for scripts
+  std::string rows_for_feed;
+  const auto note_row = [&](std::uint64_t id, bool has_failed) {
+    if (context.keyspace.feed() != nullptr)
+      rows_for_feed += (has_failed ? " -" : " ") + std::to_string(id);
+  };
   for (const auto& [id, database, args] : outbox_batch->rows) {
     outbox::DeliveryProgress& progress = load_delivery_progress(outbox::delivery_progress_row_key(
         outbox::slot_or_database_of_command(database, args), outbox_batch->source_table));
@@ -791,6 +798,7 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
       continue;
     if (outbox::is_publish_command(args)) {
       context.keyspace.publish(equals_ignoring_case(args[0], "spublish"), args[1], args[2]);
+      note_row(id, false);
       continue;
     }
     context.keyspace.select(database);
@@ -807,7 +815,10 @@ inline Result<Outcome> KeyValueStateMachine::run_outbox_commands(const EntryCont
       (void)context.keyspace.rows().try_charge_work(kWorkUnitsPerReplyValue *
                                                     count_resp_values(discarded_reply_buffer_));
     progress.record_if_error(discarded_reply_buffer_);
+    note_row(id, discarded_reply_buffer_.starts_with('-'));
   }
+  if (!rows_for_feed.empty())
+    feed_recorder_.add_note("outbox " + std::to_string(outbox_batch->batch_number) + rows_for_feed);
   Outcome outcome{Outcome::Kind::kReply};
   for (const auto& [key, progress] : progress_by_key) {
     context.keyspace.rows().put(key, progress.serialize());

@@ -355,6 +355,11 @@ class TransactionCoordinator {
     step.is_slow = attempt.operation_without_arguments.step_budget == StepBudget::kLarge;
     step.is_broadcast = attempt.split_operation.is_broadcast();
     step.only_if_keys_absent = attempt.split_operation.is_msetnx();
+    for (const GroupId other :
+         step.kind == Kind::kCommit ? step.other_shards : std::vector{shard}) {
+      if (attempt.split_operation.parts_by_shard().at(other).has_writes)
+        step.writing_shards.push_back(other);
+    }
     std::vector<CommandInDatabase> commands;
     commands.reserve(part.commands.size());
     for (const TransactionQueue::Words& words : part.commands) commands.push_back({0, &words});

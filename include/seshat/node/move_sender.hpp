@@ -288,7 +288,8 @@ class MoveSender final : public MoveTask {
           move_.to, {.kind = Kind::kComplete,
                      .keys = move_.keys,
                      .time_ms = store_.expiry_check_times(move_.from, false).applied_time_ms,
-                     .rules = codec::encode(store_.live_shard(move_.from).latest_rules())});
+                     .rules = codec::encode(store_.live_shard(move_.from).latest_rules()),
+                     .source_shard = move_.from});
     } else if (backlog_chunk_count != 0 && ++catch_up_round_count_ < kMaxCatchUpRounds) {
       has_queued_changed_rows_ = false;
       start_next_action();

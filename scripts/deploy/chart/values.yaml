@@ -154,6 +154,10 @@ backup:
   # A URL such as s3://bucket/kv, or /backups with `claim`. Default: no backups.
   to: ""
   schedule: "17 * * * *"
+  # The size of the feed, such as 1gb. With it, one pod archives each change of the keys (docs/backup.md), and makes
+  # its backups by `every` instead of `schedule`.
+  feed: ""
+  every: 1h
   # A number, or "all" if the credentials may not delete.
   keep: 24
   # Further flags of `seshat backup`. With sql.archive_dir, [--archive, /mnt/wal] deletes old WAL.

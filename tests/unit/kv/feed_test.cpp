@@ -72,6 +72,7 @@ TEST_CASE("the feed has results, with absolute times", "[feed]") {
   CHECK(node.feed_of("XADD x * f v") == "XADD x 5000-0 f v");
   CHECK(node.feed_of("HSETEX h PX 9 FIELDS 1 f 1") ==
         "MULTI; HSET h f 1; HPEXPIREAT h 5009 FIELDS 1 f; EXEC");
+  CHECK(node.feed_of("HPERSIST h FIELDS 1 f") == "HSET h f 1");
 }
 
 TEST_CASE("the feed has nothing of a write that changes nothing, fails or is undone", "[feed]") {

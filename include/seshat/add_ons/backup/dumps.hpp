@@ -390,8 +390,8 @@ inline void dump_hash(const ReadCall& call, CollectionReader& reader, std::strin
 
 // Writes a stream to `payload` in RDB format, and stops after `max_bytes`. Returns false if the
 // stream's contents can't be encoded.
-inline bool encode_stream(collections::Stream& stream, std::uint64_t now_ms, std::uint64_t max_bytes,
-                          std::string& payload) {
+inline bool encode_stream(collections::Stream& stream, std::uint64_t now_ms,
+                          std::uint64_t max_bytes, std::string& payload) {
   payload.assign(1, static_cast<char>(backup::kRdbTypeStreamRedis7));
   backup::RdbStreamWriter writer(backup::kRdbTypeStreamRedis7, stream.length(), now_ms, payload);
   bool is_valid = true;

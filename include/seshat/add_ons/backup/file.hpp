@@ -221,6 +221,11 @@ inline std::string format_info_block(const BackupInfo& info) {
                  std::to_string(shard) + " " + std::to_string(index) + " " + std::to_string(term),
                  lines);
   }
+  for (const auto& [shard, id, offset] : info.feed_positions) {
+    append_field("feed",
+                 std::to_string(shard) + " " + std::to_string(id) + " " + std::to_string(offset),
+                 lines);
+  }
   return lines;
 }
 
@@ -243,6 +248,9 @@ inline BackupInfo parse_info_block(std::string_view lines) {
     ShardLogPosition position;
     if (shard_fields >> position.shard >> position.index >> position.term)
       info.shard_log_positions.push_back(position);
+    std::istringstream feed_fields{std::string(find_field_value("feed", line))};
+    if (FeedPosition feed; feed_fields >> feed.shard >> feed.feed_id >> feed.offset)
+      info.feed_positions.push_back(feed);
   }
   return info;
 }

@@ -18,6 +18,7 @@
 #include <array>
 #include <csignal>
 #include <memory>
+#include <mutex>
 #include <string>
 #include <vector>
 
@@ -70,6 +71,9 @@ class Rclone {
     std::ranges::transform(args, argv.begin(), [](std::string& arg) { return arg.data(); });
     Result<FileHandle> stderr_file = create_temporary_file();
     if (!stderr_file) return stderr_file.error();
+    // A child of another thread must not inherit these sockets, or their end would come late.
+    static std::mutex start_mutex;
+    const std::lock_guard lock(start_mutex);
     std::array<int, 2> socket_fds{};
     if (::socketpair(AF_UNIX, SOCK_STREAM, 0, socket_fds.data()) != 0)
       return detail::file_error("rclone", "can't be started");

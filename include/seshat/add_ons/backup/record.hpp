@@ -102,6 +102,15 @@ struct ShardLogPosition {
   friend bool operator==(const ShardLogPosition&, const ShardLogPosition&) = default;
 };
 
+// Where the feed of one shard continues a backup (format/feed.hpp).
+struct FeedPosition {
+  std::uint64_t shard = 0;
+  std::uint64_t feed_id = 0;
+  std::uint64_t offset = 0;
+
+  friend bool operator==(const FeedPosition&, const FeedPosition&) = default;
+};
+
 // The metadata of a backup: where and when it was taken. Unknown values are 0 or empty.
 struct BackupInfo {
   std::string cluster_id = {};
@@ -120,10 +129,7 @@ struct BackupInfo {
   bool is_database_0_unsharded = false;
   bool has_databases_above_15 = false;
   std::string history = {};  // only in regular backups, since 2.0: see cluster/history.hpp
-  // Where the feed continues the backup (format/feed.hpp). Files do not store these two. The id is 0
-  // if there is no such place.
-  std::uint64_t feed_id = 0;
-  std::uint64_t feed_offset = 0;
+  std::vector<FeedPosition> feed_positions = {};  // since 2.0; empty while the feed is off
 
   friend bool operator==(const BackupInfo&, const BackupInfo&) = default;
 };

@@ -89,9 +89,11 @@ class BackupRecordReader {
     info.last_included_term = state->applied_term.value;
     info.taken_at_ms = state->time_ms;
     info.key_count = state->key_count;
-    // A backup lacks expired keys, but an import may extend their life.
-    if (!state->is_importing) info.feed_id = state->rules.feed.id;
-    info.feed_offset = state->rules.feed.end_offset;
+    if (const Feed& feed = state->rules.feed; feed.is_on()) {
+      info.feed_positions = {{0, feed.id, feed.end_offset}};
+      // An import may yet extend the life of an expired key, and the feed then needs that key.
+      if (state->is_importing) last_write_time_ms_ = 0;
+    }
     databases_.for_each([&](std::uint32_t database, const DatabaseState& database_state) {
       if (database >= kStandardDatabaseCount && database_state.key_count != 0)
         info.has_databases_above_15 = true;
@@ -331,6 +333,7 @@ struct BackupStep {
   std::string chunk = {};  // the next chunk of backup records
   // In a kBegin request: the transaction that blocks writes.
   TransactionId write_pause_transaction_id = {};
+  std::vector<backup::FeedPosition> feed_positions = {};  // in the reply to kBegin
 };
 
 // Manages the backups that clients are reading from this node.
@@ -602,6 +605,8 @@ class BackupService {
       environment_.post([this, &group, reader = std::move(reader), info = std::move(info)] {
         group.record_reader = reader;
         if (info) group.info = *info;
+        for (backup::FeedPosition& position : group.info.feed_positions)
+          position.shard = group.id.value;
         if (!info) group.job.start_error = info.error().text;
         if (--group.job.pending_start_step_count == 0) report_start_result(group.job);
       });
@@ -620,8 +625,12 @@ class BackupService {
   [[nodiscard]] backup::BackupInfo combined_backup_info(const ActiveBackup& job) const {
     backup::BackupInfo info = job.remote_shards_info;
     for (const LocalGroupBackup& group : job.local_groups) {
-      if (job.write_pause_transaction_id == TransactionId{}) info = group.info;
-      if (job.write_pause_transaction_id == TransactionId{} || !group.has_keys()) continue;
+      if (job.write_pause_transaction_id == TransactionId{}) {
+        info = group.info;
+        continue;
+      }
+      std::ranges::copy(group.info.feed_positions, std::back_inserter(info.feed_positions));
+      if (!group.has_keys()) continue;
       info.key_count += group.info.key_count;
       info.shard_log_positions.push_back(
           {group.id.value, group.info.last_included_index, group.info.last_included_term});
@@ -699,6 +708,8 @@ inline void BackupService::begin_remote_backup(NodeId node, const std::vector<Gr
         job.remote_shards_info.key_count += reply.key_count;
         std::ranges::copy(reply.shard_log_positions,
                           std::back_inserter(job.remote_shards_info.shard_log_positions));
+        std::ranges::copy(reply.feed_positions,
+                          std::back_inserter(job.remote_shards_info.feed_positions));
         on_group_or_peer_ready(job);
       });
 }
@@ -747,7 +758,8 @@ inline void BackupService::handle_peer_request(const std::string& request, Waite
           if (!start_result) return send_reply({.error_text = start_result.error().text});
           send_reply({.id = start_result->id,
                       .shard_log_positions = start_result->info.shard_log_positions,
-                      .key_count = start_result->info.key_count});
+                      .key_count = start_result->info.key_count,
+                      .feed_positions = start_result->info.feed_positions});
         },
         step.write_pause_transaction_id);
   }

@@ -85,7 +85,18 @@ inline void write_backup_info(const backup::BackupInfo& info, resp::Writer& repl
   const bool has_sql_database = sql_state == BackupSource::SqlState::kInUse;
   const bool has_unused_sql_files = sql_state == BackupSource::SqlState::kUnused;
   reply.map(6 + (info.shard_log_positions.empty() ? 0 : 2) + (has_sql_database ? 1 : 0) +
-            (has_unused_sql_files ? 1 : 0) + (info.has_databases_above_15 ? 1 : 0));
+            (has_unused_sql_files ? 1 : 0) + (info.has_databases_above_15 ? 1 : 0) +
+            (info.feed_positions.empty() ? 0 : 1));
+  if (!info.feed_positions.empty()) {
+    reply.bulk("feeds");
+    reply.array(info.feed_positions.size());
+  }
+  for (const backup::FeedPosition& position : info.feed_positions) {
+    reply.map(3);
+    reply.field("shard", position.shard);
+    reply.field("id", position.feed_id);
+    reply.field("offset", position.offset);
+  }
   if (info.has_databases_above_15)
     admin_commands::detail::write_boolean_field(reply, "high-databases", true);
   if (has_sql_database) admin_commands::detail::write_boolean_field(reply, "sql", true);

@@ -31,6 +31,16 @@ inline Lookup answer_from_rules(const ReadCall& call, const auto& write_reply) {
   return Lookup::kFound;
 }
 
+// Replies to a command that has changed a rule. A restore from the feed repeats the command.
+inline void confirm_rule(WriteCall& call) {
+  if (FeedRecorder* feed = call.keyspace->feed()) {
+    std::string note = "rule ";
+    resp::append_command(note, call.args);
+    feed->add_note(note);
+  }
+  call.reply.simple_string("OK");
+}
+
 // ---- SESHAT.BUDGET ------------------------------------------------------------------------------
 
 inline void set_budget(WriteCall& call) {
@@ -44,7 +54,7 @@ inline void set_budget(WriteCall& call) {
         "SESHAT.BUDGET DEL first");
   call.keyspace->set_budget(*budget);
   call.keyspace->rules().has_chosen_budgets = true;
-  call.reply.simple_string("OK");
+  confirm_rule(call);
 }
 
 // Implements DEL for both commands. `kList` is a member of DatabaseRules.
@@ -55,7 +65,7 @@ void delete_rule(WriteCall& call) {
   if (call.is_validation_only()) return;
   std::erase_if(call.keyspace->rules().*kList,
                 [&](const auto& rule) { return rule.database == *database; });
-  call.reply.simple_string("OK");
+  confirm_rule(call);
 }
 
 inline Lookup list_budgets(const ReadCall& call, resp::Writer& reply) {
@@ -192,7 +202,7 @@ inline void set_event_stream(WriteCall& call) {
   stream.key = call.args[3];
   stream.event_classes = classes;
   stream.max_length = static_cast<std::uint64_t>(max_length);
-  call.reply.simple_string("OK");
+  confirm_rule(call);
 }
 
 inline std::string_view find_event_stream_refusal(const ReplicatedStore& store, Args args) {

@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/add_ons/cli/archive.hpp - `seshat archive`: checks the WAL archive and lists restorable times.
+// seshat/add_ons/cli/archive.hpp - `seshat archive`: checks an archive and lists restorable times.
 //
 //   $ seshat archive /mnt/archive
 //   history 7419283746: 3 folders
 //     from 2027-01-30T02:00:07.012345Z to 2027-01-31T13:05:00.250000Z
+//
+// feed/inspection.hpp has the part for keys.
 //
 // Threads: every function blocks its caller.
 #ifndef SESHAT_ADD_ONS_CLI_ARCHIVE_HPP
@@ -13,18 +15,13 @@
 #include <string>
 #include <vector>
 
+#include "seshat/add_ons/cli/feed/inspection.hpp"
 #include "seshat/add_ons/cli/options.hpp"
 #include "seshat/add_ons/sql/postgres/archived_wal.hpp"
 #include "seshat/base/calendar.hpp"
 #include "seshat/config.hpp"
 
 namespace seshat::cli {
-
-// The result of checking a WAL archive with check_archive().
-struct ArchiveReport {
-  std::string restorable_ranges_text;  // lists the time ranges that the archived WAL covers
-  std::vector<std::string> problems;
-};
 
 namespace detail {
 
@@ -98,24 +95,41 @@ inline void check_wal_history(const std::string& history_dir,
     err << "seshat archive: " << message << "\n";
     return exit_code;
   };
-  if (!arguments.empty() && !arguments[0].starts_with('-'))
-    arguments.insert(arguments.begin(), "--sql.archive_dir");
+  std::string directory;
+  if (!arguments.empty() && !arguments[0].starts_with('-')) {
+    directory = arguments[0];
+    arguments.erase(arguments.begin());
+  }
   const ConfigLoadResult config_result = load_config(arguments, options.environment);
-  const std::string& directory = config_result.config.sql.archive_dir;
   if (!config_result.problems.empty())
     return report_error(config_result.problems.front().text(), kBadUsage);
-  if (directory.empty() || backup::is_url(directory))
-    return report_error("name a directory, or a --config FILE with sql.archive_dir", kBadUsage);
-  const Result<ArchiveReport> report = check_archive(directory);
-  if (!report) return report_error(report.error().text, kRefused);
-  if (report->restorable_ranges_text.empty())
+  if (directory.empty()) directory = config_result.config.sql.archive_dir;
+  if (directory.empty())
+    return report_error("name a directory or a URL, or a --config FILE with sql.archive_dir",
+                        kBadUsage);
+  if (options.finds_flushes || options.key_to_find) {
+    const Result<std::size_t> count = search_feed_archive(directory, options, out, err);
+    if (!count) return report_error(count.error().text, kRefused);
+    if (*count == 0) return report_error("the archive has no such change", kRefused);
+    err << "To restore the keys as they were just before one of these, give its first word to: "
+           "seshat restore "
+        << directory << " --data-dir DIR --before CHANGE\n";
+    return kDone;
+  }
+  Result<ArchiveReport> report = check_feed_archive(directory);
+  const Result<ArchiveReport> wal =
+      backup::is_url(directory) ? ArchiveReport{} : check_archive(directory);
+  if (!report || !wal) return report_error((report ? wal : report).error().text, kRefused);
+  if (report->restorable_ranges_text.empty() && wal->restorable_ranges_text.empty())
     return report_error(
         directory +
-            " has no WAL: it is not the directory of sql.archive_dir, or no node has "
-            "written to it yet",
+            " has no WAL and no feed: it is neither the directory of sql.archive_dir nor that of "
+            "`seshat backup --feed`, or nothing has been written to it yet",
         kRefused);
-  out << report->restorable_ranges_text
-      << "A backup from within such a range can be restored to any later time in it.\n";
+  out << report->restorable_ranges_text << wal->restorable_ranges_text;
+  if (!wal->restorable_ranges_text.empty())
+    out << "A backup from within such a range can be restored to any later time in it.\n";
+  std::ranges::copy(wal->problems, std::back_inserter(report->problems));
   for (const std::string& problem : report->problems) out << "PROBLEM: " << problem << "\n";
   return report->problems.empty() ? kDone : kRefused;
 }

@@ -45,7 +45,8 @@ struct BackupSummary {
   std::uint64_t user_count = 0;
   // Unix time up to which the restore replayed PostgreSQL's archived WAL; 0: no replay.
   std::uint64_t sql_restored_until_us = 0;
-  bool has_output_failed = false;  // so another node would not help
+  std::uint64_t keys_restored_until_ms = 0;  // the same for the feed's archive
+  bool has_output_failed = false;            // so another node would not help
 };
 
 // ---- The node -----------------------------------------------------------------------------------
@@ -65,6 +66,12 @@ class NodeBackupReader final : public backup::RecordSource {
     info_.key_count = detail::field_as_number(begin_reply, "keys").value_or(0);
     info_.server_version = detail::field_as_text(begin_reply, "version");
     info_.has_databases_above_15 = detail::field_as_text(begin_reply, "high-databases") == "yes";
+    if (const resp::Value* feeds = detail::find_field(begin_reply, "feeds")) {
+      for (const resp::Value& feed : feeds->elements)
+        info_.feed_positions.push_back({detail::field_as_number(feed, "shard").value_or(0),
+                                        detail::field_as_number(feed, "id").value_or(0),
+                                        detail::field_as_number(feed, "offset").value_or(0)});
+    }
     const resp::Value* shards = detail::find_field(begin_reply, "shards");
     if (shards == nullptr) return;
     info_.is_database_0_unsharded = detail::field_as_text(begin_reply, "keep-database-0") == "yes";
@@ -120,6 +127,8 @@ class NodeBackupReader final : public backup::RecordSource {
 // Describes what a backup contains, for example "12 keys, 2 users and the SQL database".
 [[nodiscard]] inline std::string describe_backup_contents(const BackupSummary& summary) {
   std::string text = format_with_commas(summary.key_count) + " keys";
+  if (summary.keys_restored_until_ms != 0)
+    text += " as of " + format_iso_time_us(summary.keys_restored_until_ms * 1000);
   if (summary.user_count != 0)
     text += ", " + format_with_commas(summary.user_count) +
             (summary.user_count == 1 ? " user" : " users");
@@ -168,6 +177,9 @@ class UserCountingSink final : public backup::RecordSink {
                                        {"term", info.last_included_term},
                                        {"cluster", info.cluster_id},
                                        {"users", summary.user_count}});
+  if (summary.keys_restored_until_ms != 0)
+    line.insert(line.rfind('}'),
+                ",\"keys_until_ms\":" + std::to_string(summary.keys_restored_until_ms));
   if (summary.sql_size_bytes == 0) return line;
   return line.insert(line.rfind('}'), ",\"sql_bytes\":" + std::to_string(summary.sql_size_bytes));
 }

@@ -11,6 +11,9 @@
 // stores a HistorySummary. A cluster that lacks the history of the newest backup begins a series of
 // its own, whose suffix ends with the Unix time of that split: -6b1f03aa-1801360800.
 //
+// With --feed, a backup's history also names the file of the archive from which the feed continues
+// it. A backup is due if the archive has a gap since then.
+//
 // Guarantees: A backup is deleted only when enough newer backups with the same suffix are complete.
 //             So if an empty cluster replaces a lost one, the lost cluster's backups are kept.
 //             Backups from before a split are kept while both series exist.
@@ -20,9 +23,11 @@
 
 #include <chrono>
 #include <map>
+#include <set>
 #include <thread>
 
 #include "seshat/add_ons/cli/backup.hpp"
+#include "seshat/add_ons/cli/feed/shipper.hpp"
 #include "seshat/add_ons/sql/postgres/restored_database.hpp"
 #include "seshat/cluster/history.hpp"
 
@@ -123,24 +128,39 @@ inline Result<std::string> choose_backup_to_restore(const std::string& location,
   return Error{error_text};
 }
 
-// Returns the history that the backup at `location` has stored, or else the log positions of its
-// shards. It is empty if the backup can't be read. Reads only the beginning of the file.
-inline HistorySummary read_backup_history(const std::string& location) {
-  Result<backup::InputFile> file = backup::InputFile::open(location);
-  if (!file) return {};
+inline constexpr std::string_view kFeedFileWord = " feed=";
+
+// Returns the file of the feed's archive that BackupInfo::history names, or 0.
+inline std::uint64_t parse_first_feed_file(std::string_view history) {
+  const std::size_t at = history.find(kFeedFileWord);
+  if (at == history.npos) return 0;
+  return parse_number<std::uint64_t>(history.substr(at + kFeedFileWord.size())).value_or(0);
+}
+
+struct BackupOrigin {
   HistorySummary history;
+  std::uint64_t first_feed_file = 0;
+};
+
+// Returns the history that the backup at `location` has stored, or else the log positions of its
+// shards. Reads only the beginning of the file.
+inline Result<BackupOrigin> read_backup_origin(const std::string& location) {
+  Result<backup::InputFile> file = backup::InputFile::open(location);
+  if (!file) return file.error();
+  std::optional<std::string> text;
   const auto reader = backup::Reader::open(
       std::bind_front(&backup::InputFile::read, &*file), [&](std::string_view first_chunk) {
         const auto lines = split(backup::find_wal_origin(first_chunk), "\n");
-        if (lines.size() >= 2) history = HistorySummary::parse(lines[1]);
+        text = lines.size() >= 2 ? lines[1] : "";
         return Result<void>(Error{"the rest is not needed"});
       });
-  if (!reader) return history;
-  const backup::BackupInfo& info = (*reader)->info();
-  if (!info.history.empty()) return HistorySummary::parse(info.history);
-  for (const auto& [shard, index, term] : info.shard_log_positions)
-    history.groups.push_back({GroupId{shard}, false, {Term{term}, Index{index}}});
-  return history;
+  if (reader) text = (*reader)->info().history;
+  if (!text) return Error{location + ": " + reader.error().text};
+  BackupOrigin origin{HistorySummary::parse(*text), parse_first_feed_file(*text)};
+  if (!reader || !text->empty()) return origin;
+  for (const auto& [shard, index, term] : (*reader)->info().shard_log_positions)
+    origin.history.groups.push_back({GroupId{shard}, false, {Term{term}, Index{index}}});
+  return origin;
 }
 
 // Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.
@@ -192,6 +212,7 @@ class BackupScheduler {
         err_(err),
         node_addresses_(options_.fallback_addresses) {
     node_addresses_.insert(node_addresses_.begin(), options_.address);
+    if (!options_.feed_size.empty()) shipper_.emplace(options_, err);
   }
 
   // Makes backups on schedule until the process is stopped. With --once, returns the exit code
@@ -209,9 +230,7 @@ class BackupScheduler {
       const auto next_check_at = Clock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
-      } while (Clock::now() < next_check_at &&
-               (exit_code != kDone ||
-                detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)));
+      } while (Clock::now() < next_check_at && (exit_code != kDone || !is_backup_due()));
     }
   }
 
@@ -279,8 +298,13 @@ class BackupScheduler {
     auto file_names = backup::list_folder(folder_);
     if (!file_names) return report_failure(file_names.error().text);
     file_names_in_folder_ = *std::move(file_names);
+    const std::string plain_suffix = cluster_suffix_;
     choose_series();
-    if (detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) {
+    while (shipper_ && shipper_->follow(cluster_suffix_, node_addresses_).is_other_history) {
+      other_series_.insert(std::exchange(cluster_suffix_, plain_suffix));
+      choose_series();
+    }
+    if (!is_backup_due()) {
       if (options_.runs_once && !options_.prints_json)
         out_ << "no backup is due; the newest is "
              << backup::join_path(folder_, cluster_backup_names_.back()) << "\n";
@@ -288,10 +312,45 @@ class BackupScheduler {
     }
     const std::string name = detail::backup_file_name(Clock::now(), cluster_suffix_);
     if (last_split_secs_) err_ << "seshat: " << describe_split() << "\n";
-    const detail::CommandOutcome outcome = detail::make_backup(
-        options_, backup::join_path(folder_, name), err_, summary, history_.shortened().to_text());
-    if (outcome.exit_code == kDone) cluster_backup_names_.push_back(name);
+    // If gaps keep coming, the backups that they cause become rarer.
+    const bool is_extra = detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_);
+    extra_backup_delay_ =
+        is_extra ? 2 * extra_backup_delay_ + std::chrono::seconds(5) : std::chrono::seconds(0);
+    extra_backup_delay_ = std::min(extra_backup_delay_, interval_);
+    next_extra_backup_at_ = Clock::now() + extra_backup_delay_;
+    const detail::BackupOrigin origin{history_.shortened(),
+                                      shipper_ ? shipper_->status().last_file : 0};
+    std::string history = origin.history.to_text();
+    if (origin.first_feed_file != 0)
+      history.append(detail::kFeedFileWord) += std::to_string(origin.first_feed_file);
+    const detail::CommandOutcome outcome =
+        detail::make_backup(options_, backup::join_path(folder_, name), err_, summary, history);
+    if (outcome.exit_code == kDone) {
+      std::erase(cluster_backup_names_, name);  // one of the same second was replaced
+      cluster_backup_names_.push_back(name);
+      origins_[name] = origin;
+    }
     return detail::report_backup_result(options_, outcome, summary, out_, err_);
+  }
+
+  [[nodiscard]] bool is_backup_due() {
+    if (!detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) return true;
+    const ShippingStatus archive = shipper_ ? shipper_->status() : ShippingStatus{};
+    return archive.is_other_history ||
+           (origin_of_newest(cluster_backup_names_).first_feed_file < archive.first_file &&
+            Clock::now() >= next_extra_backup_at_);
+  }
+  [[nodiscard]] Result<detail::BackupOrigin> origin_of(const std::string& name) {
+    if (const auto found = origins_.find(name); found != origins_.end()) return found->second;
+    Result<detail::BackupOrigin> origin =
+        detail::read_backup_origin(backup::join_path(folder_, name));
+    if (origin) origins_[name] = *origin;
+    return origin;
+  }
+  // A backup that can't be read has an empty history, which every cluster continues.
+  [[nodiscard]] detail::BackupOrigin origin_of_newest(const std::vector<std::string>& names) {
+    const auto origin = origin_of(detail::sorted_in_deletion_order(names, Clock::now()).back());
+    return origin ? *origin : detail::BackupOrigin{};
   }
 
   // Returns this cluster's backups by the Unix time at which their series has split off; 0: never.
@@ -311,16 +370,14 @@ class BackupScheduler {
   void choose_series() {
     auto series = list_series();
     const auto own = std::ranges::find_if(series, [this](const auto& entry) {
-      const std::string newest =
-          detail::sorted_in_deletion_order(entry.second, Clock::now()).back();
-      if (std::exchange(last_read_backup_, newest) != newest)
-        last_read_history_ = detail::read_backup_history(backup::join_path(folder_, newest));
-      return history_.may_continue(last_read_history_);
+      const std::string split = entry.first == 0 ? "" : "-" + std::to_string(entry.first);
+      return !other_series_.contains(cluster_suffix_ + split) &&
+             history_.may_continue(origin_of_newest(entry.second).history);
     });
     std::uint64_t split_secs = own == series.end() ? 0 : own->first;
-    if (own == series.end() && !series.empty())
-      split_secs =
-          std::max<std::uint64_t>(Clock::to_time_t(Clock::now()), series.rbegin()->first + 1);
+    if (own == series.end() && (!series.empty() || other_series_.contains(cluster_suffix_)))
+      split_secs = std::max<std::uint64_t>(Clock::to_time_t(Clock::now()),
+                                           series.empty() ? 0 : series.rbegin()->first + 1);
     if (split_secs != 0) cluster_suffix_ += "-" + std::to_string(split_secs);
     cluster_backup_names_ = series[split_secs];
     last_split_secs_ = series.size() > 1 ? std::optional(series.rbegin()->first) : std::nullopt;
@@ -345,9 +402,17 @@ class BackupScheduler {
   [[nodiscard]] Result<void> delete_old_backups() {
     std::vector<std::string> backups_to_delete =
         detail::sorted_in_deletion_order(cluster_backup_names_, Clock::now());
-    const auto kept_backups_begin =
+    auto kept_backups_begin =
         backups_to_delete.end() - static_cast<std::ptrdiff_t>(std::min<std::size_t>(
                                       options_.backups_to_keep, backups_to_delete.size()));
+    // Extra backups after gaps must not push out those that the schedule would have kept.
+    const auto is_within_schedule = [this](const std::string& name) {
+      const std::uint64_t age_us = wall_clock_us() - detail::parse_backup_time_us(name).value_or(0);
+      return age_us / 1'000'000 < options_.backups_to_keep * options_.backup_interval_secs;
+    };
+    while (shipper_ && kept_backups_begin != backups_to_delete.begin() &&
+           is_within_schedule(kept_backups_begin[-1]))
+      --kept_backups_begin;
     const std::string oldest_kept_backup =
         *std::min_element(kept_backups_begin, backups_to_delete.end());
     backups_to_delete.erase(kept_backups_begin, backups_to_delete.end());
@@ -373,12 +438,33 @@ class BackupScheduler {
       if (!options_.prints_json)
         out_ << "deleted " << backup::join_path(folder_, name) << "\n" << std::flush;
     }
+    for (const std::string& name : backups_to_delete) {
+      std::erase(cluster_backup_names_, name);
+      origins_.erase(name);
+    }
+    if (Result<void> pruned = prune_feed_archive(); !pruned) return pruned;
     if (options_.sql_config.archive_dir.empty() || oldest_kept_backup == wal_pruned_up_to_backup_)
       return {};
     if (last_split_secs_) return Error{"no WAL is deleted, because " + describe_split()};
     Result<void> pruned = detail::prune_wal_archive(options_.sql_config.archive_dir,
                                                     backup::join_path(folder_, oldest_kept_backup));
     if (pruned) wal_pruned_up_to_backup_ = oldest_kept_backup;
+    return pruned;
+  }
+  // Deletes the files of the feed that are older than every backup which they continue.
+  [[nodiscard]] Result<void> prune_feed_archive() {
+    if (!shipper_ || shipper_->status().last_file == 0) return {};
+    std::uint64_t first_needed_file = shipper_->status().last_file;
+    for (const std::string& name : cluster_backup_names_) {
+      const Result<detail::BackupOrigin> origin = origin_of(name);
+      if (!origin) return Error{"no file of the feed is deleted: " + origin.error().text};
+      if (origin->first_feed_file != 0)
+        first_needed_file = std::min(first_needed_file, origin->first_feed_file);
+    }
+    if (first_needed_file == feed_pruned_up_to_file_) return {};
+    Result<void> pruned =
+        backup::FeedFolder(folder_, cluster_suffix_).remove_before(first_needed_file);
+    if (pruned) feed_pruned_up_to_file_ = first_needed_file;
     return pruned;
   }
 
@@ -391,13 +477,17 @@ class BackupScheduler {
   std::string cluster_suffix_;  // file name suffix that identifies this cluster's backups
   // The names of all files in the backup folder, as listed before the last backup.
   std::vector<std::string> file_names_in_folder_;
-  std::vector<std::string> cluster_backup_names_;  // file names of this cluster's backups
-  HistorySummary history_;                         // of the node that is being tried
-  std::string last_read_backup_;                   // the file from which `last_read_history_` comes
-  HistorySummary last_read_history_;
+  std::vector<std::string> cluster_backup_names_;        // file names of this cluster's backups
+  HistorySummary history_;                               // of the node that is being tried
+  std::map<std::string, detail::BackupOrigin> origins_;  // by the backup's name
+  std::set<std::string> other_series_;  // suffixes whose feed this cluster does not continue
   std::optional<std::uint64_t> last_split_secs_;  // set if the cluster has several series
   // Archived PostgreSQL WAL older than the backup with this name has already been deleted.
   std::string wal_pruned_up_to_backup_;
+  std::uint64_t feed_pruned_up_to_file_ = 0;
+  std::chrono::seconds extra_backup_delay_{0};
+  Clock::time_point next_extra_backup_at_;
+  std::optional<FeedShipper> shipper_;
 };
 
 }  // namespace seshat::cli

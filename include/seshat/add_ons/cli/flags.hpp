@@ -15,6 +15,9 @@
 #include "seshat/add_ons/backup/rclone.hpp"
 #include "seshat/add_ons/cli/client.hpp"
 #include "seshat/add_ons/cli/options.hpp"
+#include "seshat/base/calendar.hpp"
+#include "seshat/config/client_limits.hpp"
+#include "seshat/format/feed.hpp"
 #include "seshat/format/shard_map.hpp"
 
 namespace seshat::cli {
@@ -112,6 +115,31 @@ inline Result<void> read_backups_to_keep(Options& options, const std::string& va
   return read ? read : Error{read.error().text + ", or all"};
 }
 
+inline Result<void> read_feed_size(Options& options, const std::string& value) {
+  options.feed_size = value;
+  if (parse_memory_size(value) >= Feed::kMinBytes) return {};
+  return Error{" " + value + ": must be the size of the feed, such as 1gb, and at least 1mb"};
+}
+inline Result<void> read_until(Options& options, const std::string& value) {
+  if (!options.until_flag.empty()) return Error{": say only one --until or --before"};
+  options.until_flag = value;
+  return {};
+}
+// Reads TIME/SHARD/OFFSET.
+inline Result<void> read_before(Options& options, const std::string& value) {
+  const std::vector<std::string_view> parts = split(value, "/");
+  const auto number = [&](std::size_t i) { return parse_number<std::uint64_t>(parts[i]); };
+  if (parts.size() != 3 || !parse_time_us(parts[0]) || !number(1) || !number(2))
+    return Error{" " + value +
+                 ": must be a CHANGE that `seshat archive DIR --flushes` or --key prints"};
+  options.first_excluded_change = {*number(1), *number(2)};
+  return read_until(options, std::string(parts[0]));
+}
+inline Result<void> read_key(Options& options, const std::string& value) {
+  options.key_to_find = value;
+  return {};
+}
+
 inline constexpr SubcommandFlag kAddr{
     "--addr", "HOST:PORT",
     "the client address of any node, or redis://USER@HOST:PORT; default:\n"
@@ -182,9 +210,22 @@ inline constexpr SubcommandFlag kWithoutSql{"--without-sql", "", "leave out the 
                                             set_true<&Options::omits_sql>};
 inline constexpr SubcommandFlag kUntil{
     "--until", "TIME",
-    "restore or verify SQL up to this time: latest, or for example\n"
-    "'2027-01-31 14:05:00+01'; the keys stay those of the backup",
-    read_text<&Options::until_flag>};
+    "restore or verify the archived changes up to this time: latest,\n"
+    "or for example '2027-01-31 14:05:00+01'",
+    read_until};
+inline constexpr SubcommandFlag kBefore{
+    "--before", "CHANGE", "like --until, but stop just before a change that `seshat archive` lists",
+    read_before};
+inline constexpr SubcommandFlag kFeed{
+    "--feed", "SIZE",
+    "with --every: also archive each change of the keys; a feed that\n"
+    "is off is turned on with this size, such as 1gb",
+    read_feed_size};
+inline constexpr SubcommandFlag kFlushes{"--flushes", "",
+                                         "list the last FLUSHALL and FLUSHDB commands",
+                                         set_true<&Options::finds_flushes>};
+inline constexpr SubcommandFlag kKey{
+    "--key", "KEY", "list the last changes of this key, in any database", read_key};
 inline constexpr SubcommandFlag kArchive{
     "--archive", "DIR", "the archive of WAL; for --until, the default is that of --config",
     read_text<&Options::archive_flag>};

@@ -59,6 +59,7 @@ inline Settings in_process_node_settings(const NewClusterOptions& options,
               std::max<std::uint64_t>(options.shard_count, options.has_databases_above_15 ? 2 : 1));
   add_setting("limits.max_steps_per_write", 100'000'000'000);
   add_setting("limits.min_free_disk_mb", 64);
+  add_setting("cluster.move_mb_per_sec", 10'000);
   add_setting("limits.request_timeout_secs", 3600);  // long, so that a slow disk causes no timeout
   add_setting("storage.memory_mb", std::min(default_memory_mb(), kMaxMemoryMb));
   Settings settings = load_settings(arguments, {});
@@ -118,6 +119,14 @@ class NewClusterWriter final : public backup::RecordSink {
   [[nodiscard]] std::filesystem::path staging_dir() const { return data_dir_ / "restoring"; }
   [[nodiscard]] Result<void> add(const backup::Record& record) override;
   [[nodiscard]] Result<void> finish() override;
+  // Sends one request, and waits for the reply, which may be an error reply.
+  [[nodiscard]] Result<std::string> call(std::string request);
+  // Moves the keys that it has into `shard_count` shards.
+  [[nodiscard]] Result<void> reshard(std::uint64_t shard_count, bool is_database_0_unsharded);
+  [[nodiscard]] Error write_error(const std::string& error) const {
+    return Error{"the data could not be written to " + data_dir_.string() + ": " +
+                 detail::explain_write_error(error, settings_.config_result.config.limits)};
+  }
 
  private:
   static constexpr std::size_t kBatchSizeBytes = 1 << 20;
@@ -152,15 +161,16 @@ class NewClusterWriter final : public backup::RecordSink {
   [[nodiscard]] Result<void> poll_until_reply_contains(const Words& words,
                                                        std::string_view expected_text);
   // Sends RESP requests to the in-process node without waiting for the replies. The first error is
-  // stored in `first_error_`.
-  void send_batch(std::string requests) {
+  // stored in `first_error_`, unless `out` takes the replies.
+  void send_batch(std::string requests, const std::shared_ptr<std::string>& out = nullptr) {
     {
       const std::lock_guard lock(mutex_);
       ++in_flight_batch_count_;
     }
-    server_->execute(std::move(requests), [this](const std::string& replies) {
-      std::string error = detail::first_error_reply(replies);
+    server_->execute(std::move(requests), [this, out](const std::string& replies) {
+      std::string error = out ? "" : detail::first_error_reply(replies);
       const std::lock_guard lock(mutex_);
+      if (out) *out = replies;
       --in_flight_batch_count_;
       if (first_error_.empty()) first_error_ = std::move(error);
       state_changed_condition_.notify_all();
@@ -172,8 +182,7 @@ class NewClusterWriter final : public backup::RecordSink {
     state_changed_condition_.wait(
         lock, [&] { return in_flight_batch_count_ <= max_batch_count || !first_error_.empty(); });
     if (first_error_.empty()) return {};
-    return Error{"the data could not be written to " + data_dir_.string() + ": " +
-                 detail::explain_write_error(first_error_, settings_.config_result.config.limits)};
+    return write_error(first_error_);
   }
   // Stops the node, and waits until all its data is on disk.
   void stop_node() {
@@ -329,6 +338,30 @@ inline Result<void> NewClusterWriter::add(const backup::Record& record) {
   if (pending_batch_.size_bytes() < kBatchSizeBytes) return {};
   send_batch(pending_batch_.take_encoded_requests());
   return wait_for_in_flight_batches(kMaxBatchesInFlight - 1);
+}
+
+inline Result<std::string> NewClusterWriter::call(std::string request) {
+  const auto reply = std::make_shared<std::string>();
+  send_batch(std::move(request), reply);
+  if (Result<void> done = wait_for_in_flight_batches(0); !done) return done.error();
+  return std::move(*reply);
+}
+
+inline Result<void> NewClusterWriter::reshard(std::uint64_t shard_count,
+                                              bool is_database_0_unsharded) {
+  const std::string count = std::to_string(shard_count);
+  Words words = {"SESHAT.RESHARD", count, "FORCE"};
+  if (is_database_0_unsharded) words.emplace_back("KEEPDB0");
+  std::string request;
+  resp::append_command(request, words);
+  for (;; std::this_thread::sleep_for(std::chrono::milliseconds(10))) {
+    const Result<std::string> reply = call(request);
+    if (!reply) return reply.error();
+    if (reply->find(move_plans::kNothingToMoveMessage) != std::string::npos) return {};
+    if (reply->starts_with("-ERR"))
+      return Error{"the keys can't be divided into " + count +
+                   " shards: " + detail::first_error_reply(*reply) + ". Try --shards 1"};
+  }
 }
 
 // ---- Finishing ----------------------------------------------------------------------------------

@@ -11,6 +11,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "seshat/base/result.hpp"
@@ -89,9 +90,13 @@ struct Options {
   // If true, the import fails when the source has keys outside database 0. Set if the user gives a
   // target database (--into) but no source database.
   bool expects_only_database_0 = false;
-  // --until: restore the SQL database as it was at this Unix time. The default is the time of the
-  // backup.
-  std::optional<std::uint64_t> sql_restore_until_us;
+  std::string feed_size;  // --feed: archive the feed, and give it this size if it is off
+  // --until: restore the data as it was at this Unix time. The default is the time of the backup.
+  std::optional<std::uint64_t> restore_until_us;
+  // --before: the shard, and the offset in its feed, of the first change that is left out.
+  std::optional<std::pair<std::uint64_t, std::uint64_t>> first_excluded_change;
+  std::optional<std::string> key_to_find;  // seshat archive --key
+  bool finds_flushes = false;
   std::string until_flag;
   std::string archive_flag;
   Config::Sql sql_config;  // the SQL settings; `archive_dir` is set only with --until or --archive

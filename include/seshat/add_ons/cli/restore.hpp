@@ -2,6 +2,7 @@
 // seshat/add_ons/cli/restore.hpp - `seshat restore` and `seshat backup verify`.
 //
 //   --data-dir   FILE ──> DatabaseRestorer, NewClusterWriter ──> a new data directory, in one pass
+//   --until      the same, and then the archived changes (feed/replay.hpp)
 //   verify       the same, into a temporary directory
 //   --into       FILE ── is it complete and undamaged? ──> RunningClusterWriter
 //
@@ -15,6 +16,8 @@
 
 #include "seshat/add_ons/cli/backup.hpp"
 #include "seshat/add_ons/cli/backup_schedule.hpp"
+#include "seshat/add_ons/cli/feed/inspection.hpp"
+#include "seshat/add_ons/cli/feed/replay.hpp"
 #include "seshat/add_ons/cli/new_cluster.hpp"
 #include "seshat/add_ons/cli/running_cluster.hpp"
 #include "seshat/add_ons/sql/postgres/restored_database.hpp"
@@ -137,8 +140,63 @@ inline Result<void> read_legacy_sql_file(const std::string& location,
 // seconds, and may pass that time to --until. So a backup made at 13:05:00.7 does not count as
 // later than 13:05:00.
 inline bool is_backup_after_target_time(const backup::BackupInfo& info, const Options& options) {
-  return options.sql_restore_until_us && *options.sql_restore_until_us / 1000 < info.taken_at_ms &&
-         *options.sql_restore_until_us != info.taken_at_ms / 1000 * 1'000'000;
+  for (const auto& [shard, feed_id, offset] : info.feed_positions) {
+    const auto& change = options.first_excluded_change;
+    if (change && change->first == shard && change->second < offset) return true;
+  }
+  return options.restore_until_us && *options.restore_until_us / 1000 < info.taken_at_ms &&
+         *options.restore_until_us != info.taken_at_ms / 1000 * 1'000'000;
+}
+
+inline Result<void> replay_sql(postgres::DatabaseRestorer& restorer, const Options& options,
+                               std::ostream& err, BackupSummary& summary) {
+  if (options.should_verify && !postgres::Sandbox::is_available())
+    err << "seshat: Landlock is not available, so PostgreSQL may write outside of its directory\n";
+  const Result<std::uint64_t> restored_until_us = restorer.replay_wal_and_check(
+      summary.info.taken_at_ms, options.restore_until_us, options.is_forced);
+  if (!restored_until_us) return restored_until_us.error();
+  for (const std::string& database_name : restorer.unusable_databases())
+    err << "seshat: the database " << database_name << " is restored, but can't be opened\n";
+  if (options.restore_until_us)
+    summary.sql_restored_until_us =
+        *restored_until_us != 0 ? *restored_until_us : summary.info.taken_at_ms * 1000;
+  return {};
+}
+
+// Returns the shards and databases that the backup's cluster had, unless `options` names others.
+inline NewClusterOptions choose_layout(const Options& options, const backup::BackupInfo& info,
+                                       bool has_sql) {
+  const std::uint64_t shard_count =
+      options.shard_count != 0
+          ? options.shard_count
+          : std::clamp<std::uint64_t>(info.shard_log_positions.size(), 1, kMaxShards);
+  return {options.node_id, shard_count, info.is_database_0_unsharded,
+          info.has_databases_above_15 || info.shard_log_positions.size() == 1, has_sql};
+}
+
+// Writes the backup's records, and then the archived changes. `sql` may be null.
+inline Result<void> restore_with_feed(
+    NewClusterWriter& cluster_writer, const NewClusterOptions& layout,
+    const std::function<Result<void>(backup::RecordSink&)>& copy_backup, FeedReplay& replay,
+    postgres::DatabaseRestorer* sql, std::ostream& err, BackupSummary& summary) {
+  NewClusterOptions one_shard = layout;
+  one_shard.shard_count = 1;
+  one_shard.has_databases_above_15 =
+      layout.has_databases_above_15 || replay.uses_databases_above_15() ||
+      summary.info.shard_log_positions.size() > 1 || layout.shard_count > 1;
+  ImportWriter writer(cluster_writer);
+  Result<void> result = cluster_writer.start_node_and_wait(one_shard);
+  if (result) result = copy_backup(writer);
+  const Result<std::uint64_t> until_ms = result ? replay.restore(writer, sql, err) : result.error();
+  const Result<std::uint64_t> key_count = until_ms ? writer.end_import() : until_ms;
+  if (!key_count) return key_count.error();
+  summary.keys_restored_until_ms = *until_ms;
+  summary.key_count = *key_count;
+  if (layout.shard_count > 1)
+    result = cluster_writer.reshard(layout.shard_count, layout.is_database_0_unsharded);
+  if (result && sql != nullptr) result = sql->settle_outboxes();
+  if (result && sql != nullptr) result = sql->finish();
+  return result ? cluster_writer.finish() : result;
 }
 
 inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
@@ -147,6 +205,10 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   std::optional<postgres::DatabaseRestorer> sql_restorer;
   const auto on_sql_chunk = [&](std::string_view bytes) -> Result<void> {
     if (options.omits_sql) return {};
+    if (options.restore_until_us && options.sql_config.archive_dir.empty())
+      return Error{
+          "it has SQL, so --until needs --archive DIR, the sql.archive_dir of the nodes; "
+          "--without-sql restores only the keys"};
     if (!sql_restorer) {
       Result<postgres::PostgresHome> postgres_home =
           postgres::PostgresHome::open(cluster_writer.staging_dir(), options.sql_config.user);
@@ -161,38 +223,36 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   const backup::BackupInfo& info = (*source)->info();
   summary.info = info;
   if (is_backup_after_target_time(info, options))
-    return Error{"this backup was made after " + format_iso_time_us(*options.sql_restore_until_us) +
+    return Error{"this backup was made after " + format_iso_time_us(*options.restore_until_us) +
                  ": use an older one"};
   if (info.has_separate_sql_file && !options.omits_sql) {
     if (Result<void> read_result = read_legacy_sql_file(file.name(), info, on_sql_chunk);
         !read_result)
       return read_result;
   }
-  if (options.sql_restore_until_us && !sql_restorer)
-    return Error{"--until needs a backup with an SQL database"};
-  if (sql_restorer && options.should_verify && !postgres::Sandbox::is_available())
-    err << "seshat: Landlock is not available, so PostgreSQL may write outside of its directory\n";
-  if (sql_restorer) {
-    const Result<std::uint64_t> restored_until_us = sql_restorer->replay_wal_and_finish(
-        info.taken_at_ms, options.sql_restore_until_us, options.is_forced);
-    if (!restored_until_us) return restored_until_us.error();
-    for (const std::string& database_name : sql_restorer->unusable_databases())
-      err << "seshat: the database " << database_name << " is restored, but can't be opened\n";
-    if (options.sql_restore_until_us)
-      summary.sql_restored_until_us =
-          *restored_until_us != 0 ? *restored_until_us : info.taken_at_ms * 1000;
+  std::optional<FeedReplay> replay;
+  Result<void> result;
+  if (options.restore_until_us && FeedReplay::can_continue(info)) {
+    result = replay.emplace(options, file.name(), info).plan();
+    if (sql_restorer) sql_restorer->limit_replay(replay->outbox_limit());
+  } else if (options.restore_until_us) {
+    if (!sql_restorer || options.first_excluded_change)
+      return Error{"--until needs a backup that was made with --feed, or one with an SQL database"};
+    err << "seshat: this backup was made without --feed, so the keys stay those of the backup\n";
   }
-  const std::uint64_t shard_count =
-      options.shard_count != 0
-          ? options.shard_count
-          : std::clamp<std::uint64_t>(info.shard_log_positions.size(), 1, kMaxShards);
-  const bool has_databases_above_15 =
-      info.has_databases_above_15 || info.shard_log_positions.size() == 1;
-  const Result<void> start_result = cluster_writer.start_node_and_wait(
-      {options.node_id, shard_count, info.is_database_0_unsharded, has_databases_above_15,
-       sql_restorer.has_value()});
-  UserCountingSink sink(cluster_writer, summary);
-  return start_result ? copy_backup_to(sink, **source, file, err, summary) : start_result;
+  if (result && sql_restorer) result = replay_sql(*sql_restorer, options, err, summary);
+  if (!result) return result;
+  const NewClusterOptions layout = choose_layout(options, info, sql_restorer.has_value());
+  const auto copy_backup = [&](backup::RecordSink& writer) {
+    UserCountingSink sink(writer, summary);
+    return copy_backup_to(sink, **source, file, err, summary);
+  };
+  if (replay)
+    return restore_with_feed(cluster_writer, layout, copy_backup, *replay,
+                             sql_restorer ? &*sql_restorer : nullptr, err, summary);
+  if (sql_restorer) result = sql_restorer->finish();
+  if (result) result = cluster_writer.start_node_and_wait(layout);
+  return result ? copy_backup(cluster_writer) : result;
 }
 
 inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
@@ -216,7 +276,7 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
 // before --until may still contain later data. In that case, tries the next older backup.
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
-  for (std::optional<std::uint64_t> max_backup_start_us = options.sql_restore_until_us;;) {
+  for (std::optional<std::uint64_t> max_backup_start_us = options.restore_until_us;;) {
     const Result<std::string> location =
         choose_backup_to_restore(options.positional_argument, max_backup_start_us);
     if (!location) return make_refusal_outcome(location.error().text);
@@ -276,29 +336,37 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
   std::error_code ignored_error;
   std::filesystem::remove_all(options.data_dir, ignored_error);
   BackupSummary summary;
-  const detail::CommandOutcome outcome = detail::choose_and_restore_backup(options, err, summary);
+  detail::CommandOutcome outcome = detail::choose_and_restore_backup(options, err, summary);
   std::filesystem::remove_all(scratch_dir_and_lock->first, ignored_error);
+  if (outcome.exit_code == kDone && summary.file != options.positional_argument &&
+      options.positional_argument != "-" && !options.restore_until_us) {
+    const Result<ArchiveReport> report = check_feed_archive(options.positional_argument);
+    if (!report || !report->problems.empty())
+      outcome = detail::make_refusal_outcome(report ? "the newest backup restores, but " +
+                                                          report->problems.front() +
+                                                          "; see seshat archive"
+                                                    : report.error().text);
+    if (report && !options.prints_json) out << report->restorable_ranges_text;
+  }
   const int exit_code = detail::report_backup_result(options, outcome, summary, out, err);
   if (exit_code == kDone && !options.prints_json)
     out << "verified: a trial restore has succeeded\n";
   return exit_code;
 }
 
-// Checks --archive and --until, and sets the time up to which SQL is restored.
+// Checks --archive and --until, and sets the time up to which the data is restored.
 [[nodiscard]] inline Result<void> check_archive_options(Options& options) {
   const std::string& until = options.until_flag;
   if (until.empty() && options.archive_flag.empty()) return {};
   if (backup::is_url(options.archive_flag)) return Error{"--archive must be a directory"};
   if (until.empty()) return Error{"--archive needs --until TIME, or --until latest"};
-  options.sql_restore_until_us =
+  options.restore_until_us =
       until == "latest" ? postgres::DatabaseRestorer::kUntilLatestCommit : parse_time_us(until);
-  if (!options.sql_restore_until_us)
+  if (!options.restore_until_us)
     return Error{
         "--until " + until +
         ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest"};
   if (options.targets_running_cluster) return Error{"--until is for --data-dir"};
-  if (options.sql_config.archive_dir.empty())
-    return Error{"--until needs --archive DIR, the sql.archive_dir of the nodes"};
   return {};
 }
 
@@ -321,10 +389,13 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
   options.positional_argument = words[0];
   if (options.backup_interval_secs == 0) {
     if (options.backups_to_keep != 0) return Error{"--keep needs --every TIME"};
+    if (!options.feed_size.empty()) return Error{"--feed needs --every TIME"};
     if (options.runs_once) return Error{"--once needs --every TIME"};
     if (!options.fallback_addresses.empty()) return Error{"several addresses need --every TIME"};
   } else if (options.should_verify || words[0] == "-") {
     return Error{"--every makes backups in a folder"};
+  } else if (options.runs_once && !options.feed_size.empty()) {
+    return Error{"--feed runs until it is stopped, and so excludes --once"};
   }
   if (options.should_verify || backup::is_url(options.archive_flag))
     return check_archive_options(options);
@@ -337,10 +408,12 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
 // Runs any form of `seshat backup`, and returns the exit code.
 [[nodiscard]] inline int run_backup_subcommand(const Options& options, std::ostream& out,
                                                std::ostream& err) {
+  // The feed's thread begins here, and keeps its priority, because it must keep up.
+  std::optional<BackupScheduler> scheduler;
+  if (options.backup_interval_secs != 0) scheduler.emplace(options, out, err);
   lower_thread_priority();  // so that the backup does not slow down a node on this machine
   if (options.should_verify) return verify_backup(options, out, err);
-  return options.backup_interval_secs != 0 ? BackupScheduler(options, out, err).run()
-                                           : run_backup(options, out, err);
+  return scheduler ? scheduler->run() : run_backup(options, out, err);
 }
 
 }  // namespace seshat::cli

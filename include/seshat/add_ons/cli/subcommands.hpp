@@ -223,7 +223,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .resp_command = "SESHAT.BACKUP",
      .argument_placeholder = "FILE",
      .takes = Subcommand::Takes::kSeveral,
-     .flags = kWithLogin<kEvery, kKeep, kOnce, kWithoutSql, kUntil, kArchive, kAddrList, kJson>,
+     .flags = kWithLogin<kEvery, kKeep, kFeed, kOnce, kWithoutSql, kUntil, kBefore, kArchive,
+                         kAddrList, kJson>,
      .check = check_backup_options,
      .run = run_backup_subcommand,
      .summary = "copy the keys, users and SQL database of a running cluster to a file",
@@ -237,20 +238,25 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "  seshat backup verify FILE               restores it in $TMPDIR, as a trial\n"
          "  seshat backup --every 1h --keep 24 DIR  runs until it is stopped\n"
          "\n"
+         "With --feed, the keys can be restored to any time since the oldest backup in DIR.\n"
          "--every asks other nodes if one fails, and --addr takes a list with commas. With --keep\n"
          "and --archive, it deletes the WAL that is older than the oldest backup."},
     {.name = "archive",
      .argument_placeholder = "DIR",
+     .flags = kOnly<kFlushes, kKey>,
      .run = run_archive,
-     .summary = "check the archive of WAL, and show which times it can restore",
+     .summary = "check an archive, show which times it can restore, or find a change",
      .details =
-         "DIR is sql.archive_dir; --config FILE can name it, too. This reads every record in the\n"
-         "folders of all nodes. The exit code is 1 if there is a gap or a damaged file."},
+         "For keys, DIR is the folder or URL of `seshat backup --feed`. For SQL, it is\n"
+         "sql.archive_dir, which --config FILE can name, too. This reads all changes. The exit\n"
+         "code is 1 if there is a gap or a damaged file.\n"
+         "\n"
+         "--flushes and --key list up to 20 changes, for `seshat restore --before`."},
     {.name = "restore",
      .resp_command = "SET",
      .argument_placeholder = "FILE",
-     .flags = kWithLogin<kForce, kDataDir, kId, kShards, kWithoutSql, kUntil, kArchive, kInto,
-                         kSkipUnsupported, kJson>,
+     .flags = kWithLogin<kForce, kDataDir, kId, kShards, kWithoutSql, kUntil, kBefore, kArchive,
+                         kInto, kSkipUnsupported, kJson>,
      .required_flags = "--data-dir DIR | --into HOST:PORT",
      .check = check_restore_options,
      .run = run_restore,
@@ -262,6 +268,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "  seshat restore FILE --data-dir DIR    then start a node: seshat --data-dir DIR\n"
          "  seshat restore FILE --into HOST:PORT\n"
+         "  seshat restore FOLDER --data-dir DIR --until TIME\n"
          "\n"
          "The running cluster must be empty. With --force, its keys are kept, except those that\n"
          "are also in the backup. Only --data-dir restores users and the SQL database."},

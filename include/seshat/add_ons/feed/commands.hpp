@@ -30,6 +30,21 @@ inline void turn_off(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
+// Implements ARCHIVED until-ms has-gap, which SESHAT.ARCHIVE DONE proposes to shard 1.
+inline void record_archive(WriteCall& call) {
+  if (call.is_validation_only()) return;
+  if (Feed& feed = call.keyspace->rules().feed; feed.is_on()) {
+    feed.archived_until_ms =
+        std::max(feed.archived_until_ms, parse_number<std::uint64_t>(call.args[2]).value_or(0));
+    if (call.args[3] == "1") feed.archive_gap_at_ms = feed.time_ms;
+  }
+  call.reply.simple_string("OK");
+}
+
+inline std::string_view refuse_from_clients(const ReplicatedStore& /*store*/, Args /*args*/) {
+  return "ERR only the cluster itself runs this command";
+}
+
 inline Lookup reply_offset(const ReadCall& call, resp::Writer& reply) {
   AppliedState state;
   const Lookup lookup = read_applied_state(call.rows, call.scratch.encoded_row, state);
@@ -42,6 +57,11 @@ inline constexpr std::uint32_t kFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
 inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_array<Command>({
+    {.name = "seshat.feed|archived", .write = &record_archive, .feed = kFeedByHandler, .arity = 4,
+     .flags = kFlags | kWrite, .since = "2.0.0", .complexity = "O(1)",
+     .summary = "Internal: records how far the archive has come", .syntax = "until-ms has-gap",
+     .find_refusal = &refuse_from_clients, .access_scope = AccessScope::kIndependentKeys,
+     .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|del", .write = &turn_off, .feed = kFeedByHandler, .arity = 2,
      .flags = kFlags | kWrite, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Turns the feed of changes off, and frees its space",

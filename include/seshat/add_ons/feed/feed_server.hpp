@@ -16,6 +16,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/add_ons/feed/archive_steps.hpp"
 #include "seshat/add_ons/feed/replica_session.hpp"
 #include "seshat/server/add_on.hpp"
 
@@ -30,7 +31,9 @@ class FeedServer final : public ServerAddOn {
 
   void tick() override {
     if (is_stopping_ || server_.node == nullptr) return;
-    for (const GroupId shard : store().routing_table().data_groups()) log_tick_if_due(shard);
+    const RoutingTable& routing = store().routing_table();
+    for (const GroupId shard : shards_with_feed(routing))
+      log_tick_if_due(shard, std::ranges::count(routing.data_groups(), shard) != 0);
   }
   void on_iteration_end() override {
     if (replicas_->sessions.empty()) return;
@@ -59,9 +62,10 @@ class FeedServer final : public ServerAddOn {
       append_field(out, "feed_replica" + std::to_string(i), replicas_->sessions[i]->describe());
   }
   void append_metrics(std::vector<Metric>& out) const override {
-    if (!feed_of(kFirstDataGroup).is_on()) return;
+    const Feed first_feed = feed_of(kFirstDataGroup);
+    if (!first_feed.is_on()) return;
     std::uint64_t size_bytes = 0;
-    for (const GroupId shard : store().routing_table().data_groups()) {
+    for (const GroupId shard : shards_with_feed(store().routing_table())) {
       const Feed feed = feed_of(shard);
       size_bytes += feed.end_offset - feed.first_offset;
     }
@@ -75,6 +79,13 @@ class FeedServer final : public ServerAddOn {
     out.push_back({"seshat_feed_dropped_replicas_total", "counter",
                    "Replicas that were disconnected, because the feed no longer had their offset",
                    replicas_->dropped_count});
+    if (first_feed.archived_until_ms == 0) return;
+    out.push_back({"seshat_feed_archived_timestamp_seconds", "gauge",
+                   "The time up to which the archive has the changes of all shards",
+                   first_feed.archived_until_ms / 1000});
+    out.push_back({"seshat_feed_archive_gap_timestamp_seconds", "gauge",
+                   "When the archive last had a gap; 0: never",
+                   first_feed.archive_gap_at_ms / 1000});
   }
 
  private:
@@ -86,16 +97,24 @@ class FeedServer final : public ServerAddOn {
     if (server_.node == nullptr || store().replica_generation(shard) == 0) return {};
     return store().live_shard(shard).latest_rules().feed;
   }
-  void log_tick_if_due(GroupId shard) {
+  // A shard without keys needs no time marks, and SESHAT.FEED DEL does not reach it.
+  void log_tick_if_due(GroupId shard, bool has_keys) {
     const Feed feed = feed_of(shard);
     if (feed.id == 0 || store().is_leader_of(shard) != true) return;
     const bool is_disk_low = store().is_disk_full(shard);
     const bool has_excess = feed.has_page_beyond(is_disk_low ? Feed::kMinBytes : feed.max_bytes);
     std::uint64_t& due_at_ms = next_tick_at_ms_[shard];
-    if (due_at_ms == kInFlight || (server_.control.now_ms() < due_at_ms && !has_excess)) return;
+    const bool must_turn_off = !has_keys && feed.is_on() && !feed_of(kFirstDataGroup).is_on() &&
+                               !has_pending_key_moves(store().routing_table().shard_map());
+    const bool is_due = (has_keys || must_turn_off) && server_.control.now_ms() >= due_at_ms;
+    if (due_at_ms == kInFlight || (!is_due && !has_excess)) return;
     due_at_ms = kInFlight;
     Operation operation{.type = OperationType::kAdvanceClock, .arguments = {}};
     operation.disk_state = is_disk_low ? DiskSpaceState::kLow : DiskSpaceState::kHasRoom;
+    if (must_turn_off)
+      operation = {.type = OperationType::kCommand,
+                   .arguments = {"seshat.feed", "del"},
+                   .routing_epoch = store().routing_table().routing_epoch()};
     const auto on_done = [this, &due_at_ms](const Outcome*) {
       due_at_ms = server_.control.now_ms() + kTickIntervalMs;
     };
@@ -114,6 +133,13 @@ inline void psync(InFlightRequests& requests, const Command& command, Args args)
   requests.add_on_state<ReplicaSession>().start(server->replicas(), command, args);
 }
 
+inline void run_archive_step(InFlightRequests& requests, const Command& command, Args args) {
+  const auto* server = find_part<FeedServer>(requests.host.control().add_on_parts);
+  if (server == nullptr) return requests.reply_error("ERR this server has no feed");
+  ArchiveStep{requests.add(&command, ArchiveStep::kChunkBytes), server->replicas()->waiters}.run(
+      args);
+}
+
 // clang-format off
 inline constexpr auto kReplicaCommands = std::to_array<Command>({
     {.name = "psync", .request = &psync, .arity = 3,
@@ -121,6 +147,10 @@ inline constexpr auto kReplicaCommands = std::to_array<Command>({
      .group = "server", .since = "2.8.0", .complexity = "O(N) where N is the number of keys",
      .summary = "Sends all keys to a replica if it needs them, and then the feed of changes",
      .syntax = "replicationid offset", .kind = CommandKind::kRequest},
+    {.name = "seshat.archive", .request = &run_archive_step, .arity = -2,
+     .flags = admin_commands::kClusterAdminFlags | kNoMulti, .group = "server", .since = "2.0.0",
+     .complexity = "O(1)", .summary = "Reads the feeds of all shards, for `seshat backup --feed`",
+     .syntax = "(step: SHARDS | READ | DONE) [argument ...]", .kind = CommandKind::kRequest},
 });
 // clang-format on
 

@@ -45,8 +45,9 @@ struct Replicas {
 // have it. A restore and a recovery change the cluster's id.
 [[nodiscard]] inline std::string replication_id(const ServerControl& server, std::uint64_t feed_id,
                                                 std::uint64_t move_number) {
-  return sha1_hex(server.topology().cluster_id + " " + std::to_string(feed_id) + " " +
-                  std::to_string(move_number));
+  return sha1_hex(server.topology().cluster_id).substr(0, Feed::kClusterDigits) +
+         sha1_hex(std::to_string(feed_id) + " " + std::to_string(move_number))
+             .substr(Feed::kClusterDigits);
 }
 
 class ReplicaSession final : public ConnectionAddOn {
@@ -173,12 +174,13 @@ class ReplicaSession final : public ConnectionAddOn {
     return {};
   }
   void begin_copy(Request& request, const backup::BackupInfo& info) {
-    if (state_ != State::kStarting || info.feed_id != feed_id_) {
+    if (state_ != State::kStarting || info.feed_positions.size() != 1 ||
+        info.feed_positions[0].feed_id != feed_id_) {
       end_backup();
-      return refuse(request, "NOMASTERLINK the feed has just changed, or an import is running");
+      return refuse(request, "NOMASTERLINK the feed has just changed");
     }
     ++replicas_->full_copy_count;
-    offset_ = info.feed_offset;
+    offset_ = info.feed_positions[0].offset;
     Session::Replica& replica = requests_.session.replica;
     replica.acknowledged_offset.reset();
     encoder_ = std::make_unique<backup_commands::SyncRdbEncoder>(

@@ -207,6 +207,20 @@ inline std::optional<std::vector<std::string>> parse_restore_payload(const Write
   return std::nullopt;
 }
 
+// Runs a command that changes the libraries. An import needs these, so its lock lets them pass. But
+// after a switch, the standby would miss them.
+template <void (*kChange)(WriteCall&)>
+void unless_switched(WriteCall& call) {
+  std::string progress;
+  if (call.is_validation_only() || !call.keyspace->is_locked_by_import() ||
+      call.keyspace->cluster_version() < ClusterVersion::k2_0)
+    return kChange(call);
+  if (call.keyspace->rows().get(kImportProgressRowKey, progress) != Lookup::kFound)
+    return call.keyspace->mark_read_failed();
+  if (progress.starts_with(kSwitchedProgressPrefix)) return call.reply.raw(kImportInProgressReply);
+  kChange(call);
+}
+
 // Executes FUNCTION LOAD [REPLACE] code.
 inline void load(WriteCall& call) {
   const Args options = call.args.subspan(2, call.args.size() - 3);
@@ -282,7 +296,8 @@ inline void restore(WriteCall& call) {
     // The payload may have a version that only Redis or only Valkey accepts.
     std::string payload(*dump_payloads::verify_and_strip_footer(call.args[2]));
     dump_payloads::append_footer(payload);
-    call.keyspace->add_to_feed({"FUNCTION", "RESTORE", payload, should_flush ? "FLUSH" : "REPLACE"});
+    call.keyspace->add_to_feed(
+        {"FUNCTION", "RESTORE", payload, should_flush ? "FLUSH" : "REPLACE"});
     call.reply.simple_string("OK");
   }
 }
@@ -533,7 +548,8 @@ inline void fcall(WriteCall& call) {
 
 // clang-format off
 inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting", std::to_array<Command>({
-    {.name = "function|delete", .write = &delete_library, .feed = kFeedByHandler, .arity = 3,
+    {.name = "function|delete", .write = &unless_switched<delete_library>,
+     .feed = kFeedByHandler, .arity = 3,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0", .complexity = "O(1)",
      .summary = "Deletes a library with its functions", .syntax = "library-name",
      .access_scope = AccessScope::kEverything,
@@ -541,7 +557,8 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
     {.name = "function|dump", .read = &dump, .arity = 2, .flags = kNoScript, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions",
      .summary = "Returns all libraries as bytes for FUNCTION RESTORE"},
-    {.name = "function|flush", .write = &flush, .feed = kFeedByHandler, .arity = -2,
+    {.name = "function|flush", .write = &unless_switched<flush>,
+     .feed = kFeedByHandler, .arity = -2,
      .flags = kWrite | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions deleted",
      .summary = "Deletes all libraries", .syntax = "[async: ASYNC | SYNC]",
@@ -553,12 +570,14 @@ inline constexpr auto kFunctionSubcommands = with_default_docs_group("scripting"
      .complexity = "O(N) where N is the number of functions",
      .summary = "Lists libraries and their functions",
      .syntax = "[LIBRARYNAME library-name-pattern] [WITHCODE]"},
-    {.name = "function|load", .write = &load, .feed = kFeedByHandler, .arity = -3,
+    {.name = "function|load", .write = &unless_switched<load>,
+     .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the length of the code",
      .summary = "Stores a library of functions", .syntax = "[REPLACE] function-code",
      .access_scope = AccessScope::kEverything},
-    {.name = "function|restore", .write = &restore, .feed = kFeedByHandler, .arity = -3,
+    {.name = "function|restore", .write = &unless_switched<restore>,
+     .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kDenyOom | kNoScript | kScripting, .since = "7.0.0",
      .complexity = "O(N) where N is the number of functions on the payload",
      .summary = "Stores the libraries that FUNCTION DUMP has returned",

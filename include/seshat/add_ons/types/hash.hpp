@@ -31,7 +31,7 @@ inline void put_field(const WriteCall& call, Hash& hash, std::string_view field,
   if (call.keyspace->feed() == nullptr) return;
   call.keyspace->add_to_feed({"HSET", call.args[1], field, value});
   if (const auto expires_at_ms = hash.field_expires_at_ms(field))
-    call.keyspace->feed_of(call.args[1]).add_field_expiry(field, expires_at_ms);
+    call.keyspace->feed_of(call.args[1]).add_field_expiry(field, *expires_at_ms);
 }
 
 enum class RequestedHashParts : std::uint8_t { kFields, kValues, kBoth };

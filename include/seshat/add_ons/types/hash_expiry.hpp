@@ -171,7 +171,13 @@ class FieldExpiryUpdate {
       return kFieldDeletedCode;
     }
     hash_->set_field_expiry(field, expires_at_ms_);
-    if (keyspace_.feed() != nullptr) keyspace_.feed_of(key_).add_field_expiry(field, expires_at_ms_);
+    if (keyspace_.feed() == nullptr) return 1;
+    if (expires_at_ms_) {
+      keyspace_.feed_of(key_).add_field_expiry(field, *expires_at_ms_);
+    } else if (hash_->find(field).found) {
+      // A replica that runs HPERSIST after the old expiry time would lose the field.
+      keyspace_.add_to_feed({"HSET", key_, field, hash_->last_found_value()});
+    }
     return 1;
   }
   // Sets the name of the keyspace event, and stores the hash if it has changed.

@@ -165,7 +165,8 @@ inline std::uint64_t TrimOptions::count_entries_to_trim(collections::Stream& str
   return excess_entry_count - excess_entry_count % collections::Stream::kEntriesPerTrimBlock;
 }
 
-inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream, const StreamFeed& feed) const {
+inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream,
+                                              const StreamFeed& feed) const {
   const std::uint64_t trim_count = count_entries_to_trim(stream);
   std::vector<collections::ConsumerGroup> consumer_groups;
   if (trim_count != 0 &&
@@ -194,7 +195,8 @@ inline std::uint64_t TrimOptions::trim_stream(collections::Stream& stream, const
   // Save max_deleted_id and restore it below. erase() updates it, but trimming must not.
   const StreamId saved_max_deleted_id = stream.metadata().max_deleted_id;
   for (std::size_t i = 0; i < trimmed_ids.size() && !stream.failed(); ++i) {
-    for (collections::ConsumerGroup& group : consumer_groups) feed.acknowledge(group, trimmed_ids[i]);
+    for (collections::ConsumerGroup& group : consumer_groups)
+      feed.acknowledge(group, trimmed_ids[i]);
     stream.erase(trimmed_ids[i]);
   }
   stream.metadata().max_deleted_id = saved_max_deleted_id;
@@ -665,7 +667,8 @@ inline void xtrim(WriteCall& call) {
   if (!xtrim_options || call.is_validation_only()) return;
   WritableStream stream(call, call.args[1]);
   if (stream.failed_to_open()) return;
-  const std::uint64_t trimmed_count = xtrim_options->trim_stream(*stream, {*call.keyspace, call.args[1]});
+  const std::uint64_t trimmed_count =
+      xtrim_options->trim_stream(*stream, {*call.keyspace, call.args[1]});
   if (trimmed_count > 0) stream.save();
   call.reply.integer(static_cast<std::int64_t>(trimmed_count));
 }

@@ -65,8 +65,10 @@ struct StreamFeed {
       std::vector<std::string> words;
       for (const StreamId& id : ids.subspan(first, std::min(kMaxIdsPerCommand, ids.size() - first)))
         words.push_back(format_stream_id(id));
-      words.insert(words.end(), {"TIME", std::to_string(entry.delivered_at_ms), "RETRYCOUNT",
-                                 std::to_string(entry.delivery_count), "FORCE", "JUSTID"});
+      words.insert(words.end(),
+                   {"TIME", std::to_string(entry.delivered_at_ms), "RETRYCOUNT",
+                    std::to_string(std::min<std::uint64_t>(entry.delivery_count, INT64_MAX)),
+                    "FORCE", "JUSTID"});
       keyspace.add_to_feed({"XCLAIM", key, group.name(), consumer, "0"},
                            std::vector<std::string_view>(words.begin(), words.end()));
     }

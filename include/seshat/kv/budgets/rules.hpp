@@ -27,6 +27,7 @@ inline void set_feed_limit(AppliedState& state, std::uint64_t max_bytes) {
   // No earlier feed had this id, because gaps raise an id at most once in each log entry.
   if (!feed.is_on() && max_bytes != 0) feed.id = (state.time_ms << 20) + state.applied_index.value;
   feed.max_bytes = max_bytes;
+  if (max_bytes == 0) feed.archived_until_ms = feed.archive_gap_at_ms = 0;
 }
 
 // Replaces all settings in `state.rules` by those of another shard.

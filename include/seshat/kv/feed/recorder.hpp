@@ -55,6 +55,8 @@ class FeedRecorder {
     for (const std::string_view word : more_words) out.bulk(word);
     ++command_count_;
   }
+  // Adds one of the notes that format/feed.hpp lists.
+  void add_note(std::string_view text) { add(database_, {"PING", text}); }
   // Reports a change that no command describes. All readers must then copy the keys again.
   void add_gap() { has_gap_ = true; }
   [[nodiscard]] std::size_t size_bytes() const { return commands_.size(); }

@@ -34,9 +34,8 @@ struct KeyFeed {
     if (!expires_at_ms) return feed.add(database, {"PERSIST", key});
     feed.add(database, {"PEXPIREAT", key, std::to_string(*expires_at_ms)});
   }
-  void add_field_expiry(std::string_view field, std::optional<std::uint64_t> expires_at_ms) const {
-    if (!expires_at_ms) return feed.add(database, {"HPERSIST", key, "FIELDS", "1", field});
-    feed.add(database, {"HPEXPIREAT", key, std::to_string(*expires_at_ms), "FIELDS", "1", field});
+  void add_field_expiry(std::string_view field, std::uint64_t expires_at_ms) const {
+    feed.add(database, {"HPEXPIREAT", key, std::to_string(expires_at_ms), "FIELDS", "1", field});
   }
   // Adds a command such as "SREM key" with `words`, which come in groups of `group_size`. Splits it
   // into small ones, because a copy limits the size of a request.

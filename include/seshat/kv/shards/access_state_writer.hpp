@@ -86,9 +86,11 @@ class AccessStateWriter {
   // Stores a transaction that is prepared or committed, but not yet finished. For a committed
   // transaction, `operation` omits the Redis commands.
   void store_open_transaction(const CommitStep& step, const Operation& operation, Index index,
-                              std::uint64_t time_ms, Batch& rows) {
-    rows.put(transaction_row_key(step.id), protobuf::encode<proto::TransactionRow>(TransactionRow{
-                                               index, time_ms, codec::encode(operation)}));
+                              const AppliedState& applied_state, Batch& rows) {
+    rows.put(transaction_row_key(step.id),
+             protobuf::encode<proto::TransactionRow>(
+                 TransactionRow{index, applied_state.time_ms, codec::encode(operation),
+                                applied_state.rules.feed.end_offset}));
     add_transaction_to_state(mutable_state(), step, operation, index);
   }
   // Deletes the records of these transactions and releases their key locks.

@@ -118,6 +118,9 @@ struct CommitStepApplier {
   [[nodiscard]] static Error damaged_step_error() {
     return Error{"a step of a transaction is damaged"};
   }
+  [[nodiscard]] static std::string id_text(TransactionId id) {
+    return std::to_string(id.timestamp) + "-" + std::to_string(id.coordinator_token);
+  }
   [[nodiscard]] bool have_commands_succeeded(const Result<Outcome>& outcome) const {
     return outcome && outcome->kind == Outcome::Kind::kReply && !keyspace.is_over_budget() &&
            !keyspace.failed();
@@ -189,8 +192,8 @@ struct CommitStepApplier {
     if (dry_run_keyspace.is_over_budget()) keyspace.rows().mark_over_budget();
     if (dry_run_keyspace.failed()) keyspace.mark_read_failed();
     if (have_commands_succeeded(outcome))
-      access_state_writer.store_open_transaction(step, operation, keyspace.entry_index(),
-                                                 state.time_ms, keyspace.unbudgeted_rows());
+      access_state_writer.store_open_transaction(step, operation, keyspace.entry_index(), state,
+                                                 keyspace.unbudgeted_rows());
     return outcome;
   }
 
@@ -211,10 +214,15 @@ struct CommitStepApplier {
     const Operation operation_without_commands{.type = OperationType::kCommitStep,
                                                .arguments = {operation.arguments[0]},
                                                .cluster_version = {}};
-    if (have_commands_succeeded(outcome))
-      access_state_writer.store_open_transaction(step, operation_without_commands,
-                                                 keyspace.entry_index(), state.time_ms,
-                                                 keyspace.unbudgeted_rows());
+    if (!have_commands_succeeded(outcome)) return outcome;
+    access_state_writer.store_open_transaction(step, operation_without_commands,
+                                               keyspace.entry_index(), state,
+                                               keyspace.unbudgeted_rows());
+    if (keyspace.feed() != nullptr && !step.writing_shards.empty()) {
+      std::string note = "commit " + id_text(step.id);
+      for (const GroupId shard : step.writing_shards) note += " " + std::to_string(shard.value);
+      keyspace.feed()->add_note(note);
+    }
     return outcome;
   }
 
@@ -234,7 +242,7 @@ struct CommitStepApplier {
         ShardAccessState::find_transaction(access_state_writer->prepared_transactions, step.id);
     if (prepared_transaction == nullptr) return Outcome{};
     if (step.is_committed) {
-      if (Result<Outcome> outcome = run_prepared_transaction(step.id);
+      if (Result<Outcome> outcome = run_prepared_transaction(prepared_transaction->step);
           !have_commands_succeeded(outcome))
         return outcome;
     }
@@ -250,12 +258,13 @@ struct CommitStepApplier {
   // Executes a prepared transaction after its commit. The commands must not fail now, but they may
   // need more work or memory than in the dry run. After SCRIPT FLUSH, for example, EVAL has to
   // store its script again. The commands therefore get much higher limits.
-  [[nodiscard]] Result<Outcome> run_prepared_transaction(TransactionId id) {
+  [[nodiscard]] Result<Outcome> run_prepared_transaction(const CommitStep& prepare) {
     constexpr std::uint64_t kBudgetHeadroomFactor = 64;
     std::string encoded_row;
     TransactionRow row;
     Operation operation;
-    if (keyspace.unbudgeted_rows().get(transaction_row_key(id), encoded_row) != Lookup::kFound ||
+    if (keyspace.unbudgeted_rows().get(transaction_row_key(prepare.id), encoded_row) !=
+            Lookup::kFound ||
         !protobuf::decode<proto::TransactionRow>(encoded_row, row) ||
         !codec::decode_operation_into(operation, row.operation))
       return Error{"a prepared transaction can't be read"};
@@ -267,6 +276,10 @@ struct CommitStepApplier {
                                   kBudgetHeadroomFactor * budget.max_work_units, false,
                                   budget.changed_row_overhead_bytes});
     operation.max_transaction_size_bytes *= kBudgetHeadroomFactor;
+    if (keyspace.feed() != nullptr && !prepare.writing_shards.empty())
+      keyspace.feed()->add_note("finish " + id_text(prepare.id) + " " +
+                                std::to_string(prepare.decision_shard.value) + " " +
+                                std::to_string(row.feed_offset));
     keyspace.seed_random_from(row.index);
     keyspace.ignore_quotas();
     const std::uint64_t saved_time_ms = std::exchange(state.time_ms, row.time_ms);

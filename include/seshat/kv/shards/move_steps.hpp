@@ -100,7 +100,7 @@ class MoveStepApplier {
     // Advance to the source shard's time. Otherwise keys that have expired in the source would
     // reappear.
     applied_state_.time_ms = std::max(applied_state_.time_ms, step.time_ms);
-    if (step.kind == Kind::kComplete) adopt_rules_of_source(step.rules);
+    if (step.kind == Kind::kComplete) adopt_rules_of_source(step);
     for_each_row_in_step(step, [this](MovedRow& row) { apply_received_row(row); });
     return kStepDone;
   }
@@ -133,10 +133,13 @@ class MoveStepApplier {
     return hash;
   }
   // A new shard does not know the budgets yet. They can't change while the keys are closed.
-  void adopt_rules_of_source(std::string_view encoded_rules) {
-    const std::optional<DatabaseRules> rules = codec::decode_database_rules(encoded_rules);
+  void adopt_rules_of_source(const MoveStep& step) {
+    const std::optional<DatabaseRules> rules = codec::decode_database_rules(step.rules);
     if (!rules) return keyspace_.mark_read_failed();
     adopt_rules(applied_state_, *rules);
+    if (keyspace_.feed() != nullptr)
+      keyspace_.feed()->add_note("after " + std::to_string(step.source_shard.value) + " " +
+                                 std::to_string(rules->feed.end_offset));
     for (KeyCount& moved_count : ownership_.moved_key_counts) {
       // If the source has not counted all keys, some collections have arrived without their size.
       const DatabaseBudget* budget = find_by_database(rules->budgets, moved_count.database);
@@ -266,6 +269,7 @@ class MoveStepApplier {
     if (ownership_.has_undecided_move()) {
       const bool is_source = std::exchange(ownership_.role, Role::kIdle) == Role::kSending;
       ownership_.are_keys_closed = false;
+      if (keyspace_.feed() != nullptr) keyspace_.feed()->add_note("moved");
       if (step.is_move_committed) transfer_key_ownership(step, is_source);
       if (step.is_move_committed == is_source && ownership_.role != Role::kKeeping)
         start_deleting_unowned_rows();

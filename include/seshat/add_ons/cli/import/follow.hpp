@@ -400,6 +400,8 @@ class ContinuousImport {
       is_stream_drained = commands->empty();
       const std::uint64_t transaction_offset =
           commands->size() > 1 ? position.offset + commands->front().size_bytes : 0;
+      if (Result<void> ran = run_function_commands(*commands, master_index); !ran)
+        return to_outcome(ran);
       for (const auto& [words, size_bytes] : *commands) {
         const CommandOutcome replayed = replay_command(
             Words(words.begin(), words.end()),
@@ -422,6 +424,20 @@ class ContinuousImport {
     return {kDone};
   }
 
+  // Functions change outside of a batch. They go first, so that they don't split a transaction.
+  [[nodiscard]] Result<void> run_function_commands(const auto& commands, std::size_t master_index) {
+    for (const auto& command : commands) {
+      if (!equals_ignoring_case(command.words[0], "function")) continue;
+      const ReplayAction action = choose_replay_action(
+          Words(command.words.begin(), command.words.end()), target_.limits(), 0);
+      if (action.kind != ReplayAction::Kind::kFunctionCommand) continue;
+      Result<void> result = target_.flush(master_index, &replication_positions_[master_index]);
+      if (result) result = run_function_command(action.words);
+      if (!result) return result;
+    }
+    return {};
+  }
+
   [[nodiscard]] CommandOutcome replay_command(Args args, ImportTarget::WriteOrigin origin) {
     using Kind = ReplayAction::Kind;
     ReplicationPosition& position = replication_positions_[origin.master_index];
@@ -430,10 +446,7 @@ class ContinuousImport {
       position.database = parse_number<std::uint32_t>(args[1]).value_or(0);
     if (action.kind == Kind::kIgnore || action.kind == Kind::kSelect) return {kDone};
     if (action.kind == Kind::kSlotMigration) return schedule_delayed_full_copy();
-    if (action.kind == Kind::kFunctionCommand) {
-      const Result<void> flushed = target_.flush(origin.master_index, &position);
-      return to_outcome(flushed ? run_function_command(action.words) : flushed);
-    }
+    if (action.kind == Kind::kFunctionCommand) return {kDone};
     const AccessScope access_scope =
         action.kind == Kind::kWrite ? action.command->access_scope : AccessScope::kKeys;
     if (replica_links_.size() > 1 &&
@@ -597,6 +610,7 @@ inline Result<void> lock_source_and_wait(const Options& options, ImportTarget& t
     lock.push_back(std::to_string(*database));
   }
   const Result<resp::Value> locked = source.call(lock, 10'000);
+  if (!locked && locked.error().text.find("NOPERM") != std::string::npos) return locked.error();
   const Result<void> caught_up = locked ? wait_for_feed(options, target, source) : locked.error();
   if (caught_up) return {};
   return Error{caught_up.error().text +

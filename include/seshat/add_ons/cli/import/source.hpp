@@ -24,6 +24,7 @@
 #include "seshat/base/hash.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/text.hpp"
+#include "seshat/format/feed.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat::cli {
@@ -91,6 +92,9 @@ struct ReplicationPosition {
   // an older RDB file, because a new copy would then lose data. The master's replication backlog
   // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
+    if (master.is_seshat())  // a cluster loses no writes, also if its feed has a gap
+      return replication_id.starts_with(
+          master.info_field("master_replid").substr(0, Feed::kClusterDigits));
     const std::uint64_t previous_history_end_offset =
         master.info_field_as_number("second_repl_offset");
     const bool has_lost_writes = replication_id == master.info_field("master_replid2") &&

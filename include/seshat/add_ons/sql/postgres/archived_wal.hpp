@@ -68,6 +68,7 @@ class WalArchiveReader {
     Lsn next_record_lsn = 0;  // start of the next record, or of the page header preceding it
     std::uint64_t committed_at_us = 0;  // Unix time of the commit; 0 if the record is not a commit
     bool is_prepare = false;            // the record is a PREPARE TRANSACTION
+    std::uint32_t xid = 0;  // the low bits of the id of the transaction that wrote a commit
   };
 
   [[nodiscard]] static Result<WalArchiveReader> open(const std::vector<std::string>& folders);
@@ -295,6 +296,7 @@ inline void WalArchiveReader::parse_record_prefix(std::string_view record_prefix
   if (read_uint(record_prefix, 17, 1) != kXactResourceManager) return;
   record.is_prepare = (info_flags & 0x70) == kPrepare;
   if ((info_flags & 0x70) != kCommit && (info_flags & 0x70) != kCommitPrepared) return;
+  record.xid = static_cast<std::uint32_t>(read_uint(record_prefix, 4, 4));
   std::size_t offset = kRecordHeaderBytes;
   if (read_uint(record_prefix, offset, 1) == kOriginBlock) offset += 3;
   if (read_uint(record_prefix, offset, 1) == kTopLevelXidBlock) offset += 5;

@@ -2,7 +2,9 @@
 // seshat/add_ons/sql/postgres/restored_database.hpp - makes a node's copy of the database from a backup.
 //
 //   unpack_backup_chunk() ...   unpacks the backup into sql/data, without its settings
-//   replay_wal_and_finish()     replays the WAL, checks that each database opens, writes sql/copy
+//   replay_wal_and_check()      replays the WAL, and checks that each database opens
+//   settle_outboxes()           only if the keys are restored from the feed (cli/feed/replay.hpp)
+//   finish()                    makes the files durable, and writes sql/copy
 //
 // WAL from the archive is supplied on demand, so the disk holds only a few WAL files at a time.
 // PostgreSQL's restore_command prints the name of the WAL file that it needs. The command then
@@ -14,8 +16,12 @@
 
 #include <sys/stat.h>
 
+#include <bitset>
+#include <map>
 #include <optional>
+#include <set>
 #include <string>
+#include <vector>
 
 #include "seshat/add_ons/sql/postgres/archived_wal.hpp"
 #include "seshat/add_ons/sql/postgres/backup_unpacker.hpp"
@@ -47,7 +53,7 @@ struct BackupWalOrigin {
 // Builds a node's PostgreSQL data directory from a backup.
 class DatabaseRestorer {
  public:
-  // The value of `until_us` that makes replay_wal_and_finish() replay the entire archive.
+  // The value of `until_us` that makes replay_wal_and_check() replay the entire archive.
   static constexpr std::uint64_t kUntilLatestCommit = ~std::uint64_t{0};
 
   // Prepares a restore into `home`. Reads only `archive_dir` and `postgres_dir` from `config`.
@@ -60,13 +66,38 @@ class DatabaseRestorer {
   [[nodiscard]] Result<void> unpack_backup_chunk(std::string_view bytes) {
     return unpacker_.add(bytes);
   }
-  // Completes the restore, replaying archived WAL up to the time `until_us`. If `until_us` is
+  // Keeps the replay from reaching a moment at which the restored keys would lack a command of
+  // at_commit that has left the outbox.
+  struct OutboxLimit {
+    Lsn end_lsn = 0;  // no commit that begins here or later is replayed
+    std::set<std::uint32_t>
+        batches;  // the replay ends with the first commit that claims one of these
+  };
+  void limit_replay(OutboxLimit limit) { outbox_limit_ = std::move(limit); }
+  // Restores the databases, replaying archived WAL up to the time `until_us`. If `until_us` is
   // nullopt or before the backup, no archived WAL is replayed. With `force`, a database that
   // can't be opened is not an error. Returns the time of the last commit replayed from the
   // archive, or 0. All times are Unix times.
-  [[nodiscard]] Result<std::uint64_t> replay_wal_and_finish(std::uint64_t backup_taken_at_ms,
-                                                            std::optional<std::uint64_t> until_us,
-                                                            bool force);
+  [[nodiscard]] Result<std::uint64_t> replay_wal_and_check(std::uint64_t backup_taken_at_ms,
+                                                           std::optional<std::uint64_t> until_us,
+                                                           bool force);
+  [[nodiscard]] Result<void> finish();
+
+  // ---- After limit_replay() and the replay. A batch of the outbox has the number of the
+  // transaction that has claimed it (outbox_delivery.hpp).
+  [[nodiscard]] bool has_replayed_claim(std::uint64_t batch) const {
+    const auto found = replayed_xids_.find(static_cast<std::uint16_t>(batch >> 16));
+    return found != replayed_xids_.end() && found->second[batch & 0xffff];
+  }
+  // Records that the restored keys have the effect of a row. `position` is that within its batch.
+  void on_outbox_row_executed(std::uint64_t batch, std::uint64_t position, bool has_failed) {
+    constexpr std::uint64_t kRowIdMask = (std::uint64_t{1} << 48) - 1;
+    if (const auto found = claimed_batches_.find(batch); found != claimed_batches_.end())
+      (has_failed ? found->second.failed_ids : found->second.executed_ids) +=
+          "," + std::to_string(position & kRowIdMask);
+  }
+  // Removes the executed rows from the outboxes. The others will get a new batch.
+  [[nodiscard]] Result<void> settle_outboxes();
 
   // Returns the names of the databases that could not be opened. The list is empty unless the
   // restore used `force`.
@@ -111,13 +142,21 @@ class DatabaseRestorer {
   WalArchiveReader::Record target_commit_;  // the last commit to replay from the archive, if any
   // True if the WAL contains a prepared transaction. PostgreSQL may then reread earlier WAL files.
   bool must_keep_replayed_wal_ = false;
+  std::optional<OutboxLimit> outbox_limit_;
+  std::map<std::uint16_t, std::bitset<1 << 16>> replayed_xids_;  // by their upper half
+  struct ClaimedBatch {
+    std::string database;
+    std::string executed_ids = "0";  // with commas; no row has the id 0
+    std::string failed_ids = "0";
+  };
+  std::map<std::uint64_t, ClaimedBatch> claimed_batches_;  // those that still have rows
 };
 
 // =================================================================================================
 // Bodies
 // =================================================================================================
 
-inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
+inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_check(
     std::uint64_t backup_taken_at_ms, std::optional<std::uint64_t> until_us, bool force) {
   Result<void> result = unpacker_.finish();
   if (!result) return result.error();
@@ -136,11 +175,33 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
   }
   if (result) result = replay_wal();
   if (result) result = verify_databases(force);
-  for (const char* name : {"script", "databases", "answers", "fetched"}) home_.remove_all(name);
+  if (!result) return result.error();
+  return target_commit_.committed_at_us;
+}
+
+inline Result<void> DatabaseRestorer::settle_outboxes() {
+  for (const auto& [number, batch] : claimed_batches_) {
+    const std::string rows = " WHERE error IS NULL AND batch = " + std::to_string(number);
+    std::string statements =
+        "SET lock_timeout = '10s'; DELETE FROM information_schema.seshat_outbox";
+    statements += rows + " AND id IN (" + batch.executed_ids + "); ";
+    statements +=
+        "UPDATE information_schema.seshat_outbox SET error = 'ERR it failed before a restore'";
+    statements += rows + " AND id IN (" + batch.failed_ids + "); ";
+    statements += "UPDATE information_schema.seshat_outbox SET batch = NULL, part = 0" + rows;
+    if (const Result<void> settled = run_single_user_sql(batch.database, statements); !settled)
+      return Error{"the outbox of " + escape_control_characters(batch.database) +
+                   " can't be changed: " + settled.error().text};
+  }
+  return {};
+}
+
+inline Result<void> DatabaseRestorer::finish() {
+  for (const char* name : {"script", "databases", "batches", "answers", "fetched"})
+    home_.remove_all(name);
   home_.remove_all("data/" + std::string(backup::kWalOriginFileName));
-  if (result)
-    result = home_.write_file_atomically(std::string(kCopyMarkerFile), random_hex(32),
-                                         PostgresHome::Sync::kNo);
+  Result<void> result = home_.write_file_atomically(std::string(kCopyMarkerFile), random_hex(32),
+                                                    PostgresHome::Sync::kNo);
   if (result)
     result = run_program(home_, {{bin_dir_ + "/initdb", "--sync-only",
                                   "--pgdata=" + home_.path_for_subprocess("data")}});
@@ -149,8 +210,7 @@ inline Result<std::uint64_t> DatabaseRestorer::replay_wal_and_finish(
   if (result)
     result =
         home_.write_file_atomically("copy", sql::encode(copy_metadata), PostgresHome::Sync::kYes);
-  if (!result) return result.error();
-  return target_commit_.committed_at_us;
+  return result;
 }
 
 inline Result<void> DatabaseRestorer::open_archive() {
@@ -186,10 +246,16 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   while (const auto record = archive_reader_->read_record(position)) {
     position = record->next_record_lsn;
     if (record->committed_at_us > until_us) return {};
+    if (outbox_limit_ && record->start_lsn >= outbox_limit_->end_lsn) return {};
     if (record->committed_at_us != 0) target_commit_ = *record;
+    if (outbox_limit_ && record->xid != 0) {
+      replayed_xids_[static_cast<std::uint16_t>(record->xid >> 16)].set(record->xid & 0xffff);
+      if (outbox_limit_->batches.contains(record->xid)) return {};
+    }
     last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
+  if (outbox_limit_ && position >= outbox_limit_->end_lsn) return {};
   const bool has_gap = archive_reader_->has_wal_after(position);
   if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
@@ -253,9 +319,9 @@ inline Result<void> DatabaseRestorer::replay_wal() {
     replay_result = run_single_user_sql(
         std::string(database),
         "COPY (SELECT (datconnlimit = -2)::int || encode(textsend(datname), 'hex') FROM "
-        "pg_database WHERE datdba <> 10 AND " +
-            std::string(kCanBeOpenedSql) + ") TO " +
-            quote_sql(home_.path_for_subprocess("databases")),
+        "pg_database WHERE " +
+            std::string(outbox_limit_ ? "" : "datdba <> 10 AND ") + std::string(kCanBeOpenedSql) +
+            ") TO " + quote_sql(home_.path_for_subprocess("databases")),
         answer_restore_command);
     if (replay_result ||
         replay_result.error().text.find("database \"" + std::string(database)) == std::string::npos)
@@ -287,6 +353,15 @@ inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
 }
 
 inline Result<void> DatabaseRestorer::verify_databases(bool force) {
+  // A database that is a copy of another has rows of that one, which its node deletes.
+  const std::string list_batches_sql =
+      "SET lock_timeout = '10s'; DO $do$ BEGIN IF EXISTS (SELECT FROM pg_class WHERE relowner = 10 "
+      "AND relkind = 'r' AND "
+      "oid = to_regclass('information_schema.seshat_outbox')) THEN COPY (SELECT DISTINCT batch "
+      "FROM "
+      "information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL AND origin = "
+      "(SELECT oid FROM pg_database WHERE datname = current_database())) TO " +
+      quote_sql(home_.path_for_subprocess("batches")) + "; END IF; END $do$";
   const std::string database_list = home_.read_file_or_empty("databases");
   for (const std::string_view line : split(database_list, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
@@ -298,10 +373,14 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
           shown_name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
-    const Result<void> open_result =
-        run_single_user_sql(name, "SELECT", [&](std::string_view output_line) {
+    home_.remove_all("batches");
+    const Result<void> open_result = run_single_user_sql(
+        name, outbox_limit_ ? list_batches_sql : "SELECT", [&](std::string_view output_line) {
           if (output_line.starts_with("DETAIL:")) error_detail = output_line;
         });
+    const std::string batches = home_.read_file_or_empty("batches");
+    for (const std::string_view batch : split(batches, "\n"))
+      claimed_batches_[parse_uint_or_zero(batch)] = {name};
     if (open_result) continue;
     error_detail.insert(
         0, "the database " + shown_name + " can't be opened: " + open_result.error().text + " ");

@@ -1,0 +1,147 @@
+"""`seshat backup --feed` archives the changes, and `seshat restore` goes back to any moment."""
+
+import contextlib
+import shutil
+import signal
+import time
+
+import pytest
+from backups import contents, done, refused, seshat
+from nodes import HOST, Node, await_writer
+from waiting import eventually
+
+from ..backup.buckets_test import Storage
+from ..caches.conftest import Database
+from .conftest import Archiver, await_archive, metric
+
+pytestmark = pytest.mark.waits
+LIBRARY = "#!lua name=shop\nredis.register_function('one', function() return 1 end)"
+
+
+@contextlib.contextmanager
+def restored(folder, source, *flags):
+    """Yields a client of database 0."""
+    node = Node(1, folder, "--client.mode=standalone", data=f"restored-{time.monotonic_ns()}")
+    done(seshat("restore", source, "--data-dir", node.data, *flags))
+    with node:
+        yield Database(await_writer([node]), 0)
+
+
+def settle(cluster):
+    node = cluster.running()[0]
+    await_archive(node, lambda clock=Database(node, 9): clock("INCR", "clock"))
+
+
+def last_change(source, *flags):
+    return done(seshat("archive", source, *flags)).split()[0]
+
+
+def test_all_keys_return_after_a_flush_over_shards_that_have_changed(start_cluster, folder):
+    cluster = start_cluster(1)
+    node, keys = cluster.running()[0], cluster.database(0)
+    keys.fill("old", 100, 10)
+    with Archiver(folder, [node]) as archiver:
+        keys.pipeline([("RPUSH", "list", 0), ("RENAME", "old1", "new"), ("MOVE", "old2", 3), ("SESHAT.BUDGET", "SET", 3, "1gb", "noeviction")])
+        for shards in 3, 2:
+            done(node.seshat("reshard", shards, "--force"))
+            keys.pipeline([("RPUSH", f"list{i}", shards) for i in range(20)] + [("MSET", *(f"{word}{i}" for i in range(9) for word in ("k", shards)))])
+        keys("FUNCTION", "LOAD", LIBRARY)
+        before = contents(node.port, 0)
+        keys.pipeline([("INCR", "last"), ("FLUSHALL",), ("SET", "later", 1)])
+        settle(cluster)
+    with restored(folder, archiver.to, "--before", last_change(archiver.to, "--flushes"), "--shards", 2) as copy:
+        assert copy("GETDEL", "last") == "1" and contents(copy.port, 0) == before
+        assert copy("SESHAT.BUDGET", "LIST") == keys("SESHAT.BUDGET", "LIST") and len(copy("SESHAT.SHARDS")) == 2
+        done(seshat("import", f"redis://{HOST}:{copy.port}", "--into", f"{HOST}:{node.port}", "--force"))
+        assert keys("LRANGE", "list7", 0, -1) == ["3", "2"]
+
+
+def test_a_time_or_a_key_finds_the_moment_and_a_missing_file_is_noticed(start_cluster, folder):
+    cluster = start_cluster(1)
+    keys = cluster.database(0)
+    keys("SET", "session", "kept", "PX", 600_000)
+    with Archiver(folder, cluster.running()) as archiver:
+        keys.pipeline([("HSET", "brief", "a", 1), ("PEXPIRE", "brief", 1000), ("HSET", "brief", "b", 2), ("PERSIST", "brief")])
+        moment = int(time.time() * 1000) + 50
+        settle(cluster)
+        keys("SET", "session", "wrong")
+        settle(cluster)
+    for flags in ("--until", moment), ("--before", last_change(archiver.to, "--key", "session")):
+        with restored(folder, archiver.to, *flags) as copy:
+            assert copy("GET", "session") == "kept" and copy("TTL", "session") > 0 and copy("HLEN", "brief") == 2
+    assert "--until latest" in refused(seshat("backup", "verify", archiver.to, "--until", "2999-01-01"))
+    assert "  from 2" in done(seshat("backup", "verify", archiver.to))
+    archiver.files()[-2].write_bytes(archiver.files()[-2].read_bytes()[:-1])
+    assert "is damaged" in refused(seshat("archive", archiver.to))
+    archiver.files()[-2].unlink()
+    for flags in (), ("--until", "latest"):
+        assert "has a gap" in refused(seshat("backup", "verify", archiver.to, *flags))
+
+
+def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_cluster, folder):
+    cluster = start_cluster(1)
+    node, keys = cluster.running()[0], cluster.database(0)
+    with Archiver(folder, [node], "--keep", 1, size="1mb") as archiver:
+        archiver.kill()
+        keys("SET", "while-stopped", 1)
+        archiver.start()
+        settle(cluster)
+        assert metric(node, "seshat_feed_archive_gap_timestamp_seconds") == 0 and len(list(archiver.to.glob("*.backup"))) == 1
+        archiver.pause()
+        keys.fill("k", 100, 30_000)
+        archiver.process.send_signal(signal.SIGCONT)
+        archiver.await_backups(2)
+        assert metric(node, "seshat_feed_archive_gap_timestamp_seconds") > 0
+        keys("SET", "after-gap", 1)
+        settle(cluster)
+    report = refused(seshat("archive", archiver.to))
+    assert report.count("  from 2") == 2 and "has a gap" in report
+    with restored(folder, archiver.to, "--until", "latest") as copy:
+        assert copy("DBSIZE") == 102
+
+
+def test_keep_deletes_only_what_no_backup_needs(start_cluster, folder):
+    cluster = start_cluster(1)
+    with Archiver(folder, cluster.running(), "--keep", 2, every="1s") as archiver:
+        first = archiver.files()[0]
+        assert eventually(lambda: settle(cluster) or not first.exists())
+        archiver.pause()
+    for backup in archiver.to.glob("*.backup"):
+        done(seshat("backup", "verify", backup, "--until", "latest"))
+
+
+def test_a_copy_of_the_cluster_writes_an_archive_of_its_own(start_cluster, folder):
+    cluster = start_cluster(1)
+    node = cluster.running()[0]
+    with Archiver(folder, [node]) as archiver:
+        node.stop(signal.SIGTERM)
+        shutil.copytree(node.data, folder / "copy")
+        await_writer([node.start()])
+        cluster.database(0)("SET", "owner", "original")
+        settle(cluster)
+    original_files = archiver.files()
+    node.kill()
+    shutil.rmtree(node.data)
+    shutil.move(folder / "copy", node.data)
+    await_writer([node.start()])
+    with Archiver(folder, [node]):
+        assert sorted(original_files[0].parent.glob("*.feed")) == original_files
+    with restored(folder, min(archiver.to.glob("*.backup")), "--until", "latest") as copy:
+        assert copy("GET", "owner") == "original"
+
+
+@pytest.mark.long
+def test_a_bucket_with_the_least_rights(start_cluster, folder, cleanup, monkeypatch):
+    cluster, storage = start_cluster(1), Storage("s3", folder, cleanup, monkeypatch)
+    keys = cluster.database(0)
+    keys("ACL", "SETUSER", "archiver", "on", ">secret", "+seshat.backup", "+seshat.archive", "+seshat.feed|set", "+seshat.forward")
+    monkeypatch.setenv("SESHAT_CLIENT_REQUIREPASS", "secret")
+    with Archiver(folder, cluster.running(), "--user", "archiver", "--keep", 2, to=storage.url, every="3s") as archiver:
+        monkeypatch.delenv("SESHAT_CLIENT_REQUIREPASS")
+        first = min(name for name in list(storage.objects) if name.endswith(".feed"))
+        storage.allow_deletes()
+        assert eventually(lambda: settle(cluster) or first not in storage.objects, 60), archiver.end_of_log()
+        keys.pipeline([("SET", "a", 1), ("FLUSHDB",)])
+        settle(cluster)
+    with restored(folder, storage.url, "--before", last_change(storage.url, "--flushes")) as copy:
+        assert copy("GET", "a") == "1"
