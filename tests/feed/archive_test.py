@@ -94,8 +94,9 @@ def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_
         assert metric(node, "seshat_feed_archive_gap_timestamp_seconds") > 0
         keys("SET", "after-gap", 1)
         settle(cluster)
-    report = refused(seshat("archive", archiver.to))
-    assert report.count("  from 2") == 2 and "has a gap" in report
+    report = done(seshat("archive", archiver.to))
+    assert report.count("  from 2") == 2 and "then a gap" in report
+    assert "may lack changes" in refused(seshat("archive", archiver.to, "--key", "k1"))
     with restored(folder, archiver.to, "--until", "latest") as copy:
         assert copy("DBSIZE") == 102
 

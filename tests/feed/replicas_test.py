@@ -30,6 +30,19 @@ def test_redis_follows_through_any_node_without_a_second_copy(start_cluster, sta
     assert full_copies(cluster) == 1
 
 
+def test_restored_streams_reach_a_replica_without_a_new_copy(start_cluster, start_replica, folder):
+    cluster = start_cluster(1)
+    keys = cluster.with_feed()
+    keys.pipeline([*(("XADD", "s", f"{i}-0", "a", i) for i in range(1, 700)), ("XDEL", "s", 5), ("XGROUP", "CREATE", "s", "g", 0),
+                   ("XREADGROUP", "GROUP", "g", "worker", "COUNT", 9, "STREAMS", "s", ">"), ("XGROUP", "CREATE", "empty", "g", "$", "MKSTREAM")])  # fmt: skip
+    done(cluster.running()[0].seshat("backup", folder / "backup"))
+    replica = start_replica().follow(keys)
+    replica.await_writes(keys)
+    done(seshat("restore", folder / "backup", "--into", f"{HOST}:{keys.port}", "--force"))
+    replica.check_equal(keys)
+    assert full_copies(cluster) == 1
+
+
 def test_a_stopped_replica_is_dropped_and_holds_nothing_back(start_cluster, start_replica):
     cluster = start_cluster(1)
     keys = cluster.with_feed("1mb")

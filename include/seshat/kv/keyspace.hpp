@@ -74,7 +74,7 @@ class ScriptCompileTracker {
 // The error reply to a client's write while `seshat import --follow` runs.
 inline constexpr std::string_view kImportInProgressReply =
     "-READONLY `seshat import --follow` writes to this cluster: end it with `seshat import "
-    "--finish`\r\n";
+    "--finish`. If this cluster was switched over to its standby, use that one\r\n";
 
 // The error for a write that would add to a full database. It begins as that of Redis does.
 inline constexpr std::string_view kQuotaError =

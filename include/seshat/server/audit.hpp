@@ -50,8 +50,8 @@ inline void log_if_audited(const ServerControl& server, const Session& session,
        "config|set", "seshat.budget|set", "seshat.budget|del", "seshat.events|set",
        "seshat.events|del", "seshat.feed|set", "seshat.feed|del"});
   // The subcommands of the kind kRequest that are not logged.
-  constexpr std::array kUnauditedSubcommands = {"status", "users", "log", "backup",
-                                                "read",   "done",  "end", "history"};
+  constexpr std::array kUnauditedSubcommands = {"status", "users", "log",     "backup", "read",
+                                                "done",   "end",   "history", "shards"};
   const std::string_view name = command.name;
   const bool is_audited =
       command.kind == CommandKind::kRequest

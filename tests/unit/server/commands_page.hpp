@@ -189,7 +189,7 @@ search and pgvector work. Other commands of Redis 8 and Valkey that this page do
 | commands of Redis 7.4 | why |
 |---|---|
 | `SAVE`, `BGREWRITEAOF` | every write is on disk when it is acknowledged; use `seshat backup` for copies |
-| `REPLICAOF`, `SLAVEOF`, `PSYNC`, `FAILOVER`, `RESTORE-ASKING` | nodes replicate by Raft; use `seshat join`, `seshat leave` and `seshat transfer-leader` |
+| `REPLICAOF`, `SLAVEOF`, `FAILOVER`, `RESTORE-ASKING` | nodes replicate by Raft; use `seshat join`, `seshat leave` and `seshat transfer-leader` |
 | `CLUSTER ADDSLOTS`, `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT` | `seshat reshard` moves [slots](shards.md), and [members](membership.md) change with the commands above |
 | `MIGRATE` | use `DUMP` and `RESTORE`, or [`seshat import`](moving.md) |
 | `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | there are no modules |

@@ -30,6 +30,7 @@
 #include "seshat/add_ons/backup/rdb_value.hpp"
 #include "seshat/add_ons/backup/record.hpp"
 #include "seshat/add_ons/types/consumer_groups.hpp"
+#include "seshat/add_ons/types/stream_feed.hpp"
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/crc.hpp"
 #include "seshat/collections/collection.hpp"
@@ -213,6 +214,40 @@ inline bool restore_backup_item(Stream& stream, std::string_view encoded_item,
   if (!last_delivered_id || item->size() != 6 || group.exists()) return false;
   group.create_or_update(*last_delivered_id, parse_number<std::uint64_t>((*item)[5]));
   return true;
+}
+
+// Restores an item, and adds what it did to the feed. Redis' commands can't make a deleted entry
+// pending, or set impossible counts. Such an item is a gap.
+inline void restore_with_feed(const StreamFeed& feed, Stream& stream,
+                              std::string_view encoded_item) {
+  Keyspace& keyspace = feed.keyspace;
+  const StreamId old_max_deleted_id = stream.metadata().max_deleted_id;
+  if (!restore_backup_item(stream, encoded_item, keyspace.now_ms())) return;
+  const StreamItem item = *backup::parse_stream_item(encoded_item);
+  const Stream::Metadata& metadata = stream.metadata();
+  if (item[0] == "XADD") {
+    if (item[1] != "MAXLEN") feed.add_entry(metadata.last_id, std::span(item).subspan(2));
+  } else if (item[0] == "XSETID") {
+    if (metadata.entries_added < stream.length() || metadata.entries_added > INT64_MAX ||
+        metadata.max_deleted_id > metadata.last_id || metadata.max_deleted_id < old_max_deleted_id)
+      return keyspace.feed()->add_gap();
+    keyspace.add_to_feed({"XSETID", feed.key, format_stream_id(metadata.last_id), "ENTRIESADDED",
+                          std::to_string(metadata.entries_added), "MAXDELETEDID",
+                          format_stream_id(metadata.max_deleted_id)});
+  } else if (item[0] == "XCLAIM") {
+    ConsumerGroup group(stream, item[1]);
+    const StreamId id = *parse_id(item[4]);
+    const auto entry = group.find_pending_entry(id);
+    if (!entry || !stream.contains(id)) return keyspace.feed()->add_gap();
+    feed.add_delivery(group, item[2], {&id, 1}, *entry);
+  } else if (item[1] == "CREATECONSUMER") {
+    keyspace.add_to_feed({"XGROUP", "CREATECONSUMER", feed.key, item[2], item[3]});
+  } else {
+    const ConsumerGroup group(stream, item[2]);
+    if (group.entries_read() > std::uint64_t{INT64_MAX}) return keyspace.feed()->add_gap();
+    keyspace.add_to_feed({"XGROUP", "CREATE", feed.key, item[2], "0"});
+    feed.add_position(group);
+  }
 }
 
 }  // namespace seshat::stream_items
@@ -570,10 +605,21 @@ inline void xrestore(WriteCall& call) {
       return;
   }
   if (call.is_validation_only()) return;
-  WritableCollection<ValueType::kStream> stream(call, call.args[1]);
+  Keyspace& keyspace = *call.keyspace;
+  const std::string_view key = call.args[1];
+  if (keyspace.feed() != nullptr && keyspace.get(key) == nullptr) {  // this makes an empty stream
+    keyspace.add_to_feed({"XGROUP", "CREATE", key, "new", "0", "MKSTREAM"});
+    keyspace.add_to_feed({"XGROUP", "DESTROY", key, "new"});
+  }
+  WritableCollection<ValueType::kStream> stream(call, key);
   if (stream.failed_to_open()) return;
-  for (const std::string_view item : call.args.subspan(2))
-    (void)stream_items::restore_backup_item(*stream, item, call.keyspace->now_ms());
+  for (const std::string_view item : call.args.subspan(2)) {
+    if (keyspace.feed() != nullptr) {
+      stream_items::restore_with_feed({keyspace, key}, *stream, item);
+    } else {
+      (void)stream_items::restore_backup_item(*stream, item, keyspace.now_ms());
+    }
+  }
   stream.save();
   call.reply.simple_string("OK");
 }
@@ -700,7 +746,7 @@ inline constexpr auto kDumpRestoreCommands = with_default_docs_group("generic", 
      .summary = "Creates a key from the bytes that DUMP has returned",
      .syntax = "key ttl serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME@5.0.0 "
          "seconds] [FREQ@5.0.0 frequency=integer]"},
-    {.name = "seshat.xrestore", .write = &xrestore, .feed = kFeedResult, .arity = -3,
+    {.name = "seshat.xrestore", .write = &xrestore, .feed = kFeedByHandler, .arity = -3,
      .flags = kWrite | kDangerous | kDenyOom | kChecksOwnSizes, .keys = {1, 1, 1, "RW update"},
      .since = "1.0.0", .complexity = "O(N) where N is the number of parts",
      .summary = "Adds entries, groups and consumers from a backup to a stream",

@@ -123,12 +123,13 @@ inline void check_wal_history(const std::string& history_dir,
   if (report->restorable_ranges_text.empty() && wal->restorable_ranges_text.empty())
     return report_error(
         directory +
-            " has no WAL and no feed: it is neither the directory of sql.archive_dir nor that of "
-            "`seshat backup --feed`, or nothing has been written to it yet",
+            " has no WAL, and no backup of `seshat backup --feed` from which changes could be "
+            "restored: it is the wrong directory, or nothing has been written to it yet",
         kRefused);
   out << report->restorable_ranges_text << wal->restorable_ranges_text;
   if (!wal->restorable_ranges_text.empty())
     out << "A backup from within such a range can be restored to any later time in it.\n";
+  if (!report->problems.empty()) report->problems.back().append(". ") += kArchiveRepairAdvice;
   std::ranges::copy(wal->problems, std::back_inserter(report->problems));
   for (const std::string& problem : report->problems) out << "PROBLEM: " << problem << "\n";
   return report->problems.empty() ? kDone : kRefused;

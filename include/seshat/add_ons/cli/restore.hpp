@@ -319,6 +319,9 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
   out << "restored " << describe_backup_contents(summary) << " from " << summary.file
       << detail::hint_for_starting_node(options)
       << (summary.sql_size_bytes != 0 ? " --sql.enabled true" : "") << "\n";
+  if (!options.restore_until_us && FeedReplay::can_continue(summary.info))
+    err << "This is only the backup. Later changes are archived, and --until latest restores them, "
+           "too.\n";
   if (summary.sql_size_bytes != 0)
     err << "Add your sql.admin_password and sql.settings. The node disables subscriptions and jobs "
            "of pg_cron, and logs how to enable them.\n";
@@ -366,7 +369,10 @@ inline Result<std::pair<std::string, backup::FileHandle>> acquire_scratch_direct
     return Error{
         "--until " + until +
         ": write the time as '2027-01-31 14:05:00+01' or 2027-01-31T13:05:00Z, or say latest"};
-  if (options.targets_running_cluster) return Error{"--until is for --data-dir"};
+  if (options.targets_running_cluster)
+    return Error{
+        "--until and --before are for --data-dir; docs/recovery.md has the way into a running "
+        "cluster"};
   return {};
 }
 

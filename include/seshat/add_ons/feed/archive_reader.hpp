@@ -40,6 +40,7 @@ struct ArchiveIndex {
   std::uint64_t wal_end = 0;            // see backup/feed_files.hpp
   std::uint64_t last_file = 0;          // the last one before a gap
   std::string gap = {};                 // why later files can't be used; empty if there is no gap
+  bool is_gap_reported = false;         // the archive's writer has noticed it, and has begun again
 
   // Lists the sections from the file `first_file` on, up to a little after `until_ms`. `files` is
   // the result of FeedFolder::list(). A gap is no error.
@@ -83,12 +84,16 @@ struct ArchiveIndex {
       return shard.second.end_offset < shard.second.known_offset;
     });
     if (behind != shards.end()) {
-      if (gap.empty())
-        gap = "changes of shard " + std::to_string(behind->first) + " are missing before " +
-              folder->location_of(number);
+      if (!gap.empty()) return;
+      is_gap_reported = header->first_file == number;
+      gap = is_gap_reported ? "the feed had lost changes, as `seshat backup` has reported, before "
+                            : "a file with changes of shard " + std::to_string(behind->first) +
+                                  " is missing before ";
+      gap += folder->location_of(number);
       return;
     }
     gap.clear();
+    is_gap_reported = false;
     last_file = number;
     complete_until_ms = std::max(complete_until_ms, header->complete_until_ms);
     if (header->complete_until_ms != 0) wal_end = std::max(wal_end, header->wal_end);

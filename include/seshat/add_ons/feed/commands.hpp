@@ -30,7 +30,8 @@ inline void turn_off(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Implements ARCHIVED until-ms has-gap, which SESHAT.ARCHIVE DONE proposes to shard 1.
+// Implements ARCHIVED until-ms has-gap, which SESHAT.ARCHIVE DONE proposes to shard 1. It lacks the
+// flag kWrite, so that it also works in a standby.
 inline void record_archive(WriteCall& call) {
   if (call.is_validation_only()) return;
   if (Feed& feed = call.keyspace->rules().feed; feed.is_on()) {
@@ -58,7 +59,7 @@ inline constexpr std::uint32_t kFlags = kAdmin | kNoScript | kNoMulti;
 // clang-format off
 inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.feed|archived", .write = &record_archive, .feed = kFeedByHandler, .arity = 4,
-     .flags = kFlags | kWrite, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Internal: records how far the archive has come", .syntax = "until-ms has-gap",
      .find_refusal = &refuse_from_clients, .access_scope = AccessScope::kIndependentKeys,
      .min_cluster_version = ClusterVersion::k2_0},

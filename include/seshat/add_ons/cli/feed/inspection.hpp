@@ -45,10 +45,12 @@ inline Result<std::map<std::string, std::vector<std::string>>> list_backups_by_s
   return backups;
 }
 
-// Reads all changes that continue one backup. Returns the last file that it has found sound.
+// Reads all changes that continue one backup. Returns the last file that it has found sound. A
+// reported gap is no longer a problem once a backup follows it, as `newest_first_file` shows.
 inline Result<std::uint64_t> check_feed_after(const std::string& location,
                                               backup::FeedFolder& folder,
                                               std::span<const std::uint64_t> files,
+                                              std::uint64_t newest_first_file,
                                               ArchiveReport& report) {
   Result<backup::InputFile> file = backup::InputFile::open(location);
   const auto reader =
@@ -69,7 +71,12 @@ inline Result<std::uint64_t> check_feed_after(const std::string& location,
   report.restorable_ranges_text +=
       "  from " + format_iso_time_us(info.taken_at_ms * 1000) + " to " +
       format_iso_time_us(std::max(until_ms, info.taken_at_ms) * 1000) + "\n";
-  if (!index->gap.empty()) report.problems.push_back("the archive has a gap: " + index->gap);
+  if (index->is_gap_reported && newest_first_file > index->last_file) {
+    report.restorable_ranges_text +=
+        "  then a gap, which `seshat backup` has reported at the time\n";
+  } else if (!index->gap.empty()) {
+    report.problems.push_back("the archive has a gap: " + index->gap);
+  }
   return index->gap.empty() && !files.empty() ? files.back() : index->last_file;
 }
 
@@ -103,12 +110,18 @@ inline std::string describe_match(const feed::Entry& entry, const Options& optio
   return {};
 }
 
+// Call it for the newest file first. `searched_from` has the lowest offset so far, by shard.
 inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t number,
                                 const Options& options, std::size_t max_count,
-                                std::set<FoundChange>& found) {
+                                std::set<FoundChange>& found,
+                                std::map<std::uint64_t, std::uint64_t>& searched_from) {
   const Result<backup::FeedFileHeader> header = folder.read_header(number);
   if (!header) return header.error();
+  bool has_gap = false;
   for (const backup::FeedSection& section : header->sections) {
+    has_gap = section.end_offset() <
+                  std::exchange(searched_from[section.start.shard], section.start.offset) ||
+              has_gap;
     const Result<std::string> bytes = folder.read_section(section);
     if (!bytes) return bytes.error();
     std::string_view rest = std::string_view(*bytes).substr(section.overlap_bytes);
@@ -120,10 +133,17 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
       if (found.size() > max_count) found.erase(found.begin());
     }
   }
-  return {};
+  return has_gap ? Error{"the archive has a gap after " + folder.location_of(number)}
+                 : Result<void>();
 }
 
 }  // namespace detail
+
+inline constexpr std::string_view kArchiveRepairAdvice =
+    "Put the file back if you can. Otherwise later times need a newer backup: `seshat backup "
+    "--once "
+    "--every 1s DIR` makes one now. This check passes again when the backups from before are "
+    "deleted";
 
 // Reads all archived changes that follow a backup in `backup_folder`. The text is empty if no
 // backup was made with --feed.
@@ -136,6 +156,7 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
     const Result<std::vector<std::uint64_t>> files = folder.list();
     if (!files) return files.error();
     std::optional<std::uint64_t> last_checked_file;
+    const auto newest = detail::read_backup_origin(locations.back());
     for (const std::string& location : locations) {
       if (!files->empty() && last_checked_file >= files->back()) break;
       const Result<detail::BackupOrigin> origin = detail::read_backup_origin(location);
@@ -143,8 +164,8 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
       if (!origin || origin->first_feed_file <= last_checked_file.value_or(0)) continue;
       if (!last_checked_file)
         report.restorable_ranges_text += "keys of cluster " + suffix.substr(1) + ":\n";
-      const Result<std::uint64_t> last_file =
-          detail::check_feed_after(location, folder, *files, report);
+      const Result<std::uint64_t> last_file = detail::check_feed_after(
+          location, folder, *files, newest ? newest->first_feed_file : 0, report);
       if (!last_file && std::ranges::count(report.problems, last_file.error().text) == 0)
         report.problems.push_back(last_file.error().text);
       last_checked_file = last_file ? *last_file : 0;
@@ -169,6 +190,7 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
     if (backups->size() > 1) out << "keys of cluster " << suffix.substr(1) << ":\n";
     std::ranges::reverse(*files);
     std::set<detail::FoundChange> printed;
+    std::map<std::uint64_t, std::uint64_t> searched_from;
     for (std::span rest(*files); !rest.empty() && printed.size() < kMaxCount;) {
       const auto next = rest.first(std::min(rest.size(), folder.kFilesPerDownload));
       rest = rest.subspan(next.size());
@@ -177,9 +199,9 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
       std::set<detail::FoundChange> found;
       for (const std::uint64_t number : next) {
         if (const Result<void> searched =
-                detail::search_file(folder, number, options, kMaxCount, found);
+                detail::search_file(folder, number, options, kMaxCount, found, searched_from);
             !searched)
-          err << "seshat archive: " << searched.error().text << ", and is left out\n";
+          err << "seshat archive: " << searched.error().text << ", so this list may lack changes\n";
       }
       for (auto change = found.rbegin(); change != found.rend() && printed.size() < kMaxCount;
            ++change) {
@@ -188,6 +210,8 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
               << change->offset << "  " << change->text << std::endl;
       }
     }
+    if (printed.size() == kMaxCount)
+      err << "These are only the last " << kMaxCount << ". For older ones, use --until TIME.\n";
     count = count.value_or(0) + printed.size();
   }
   if (!count) return Error{backup_folder + " has no archive of `seshat backup --feed`"};

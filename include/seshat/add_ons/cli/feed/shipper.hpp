@@ -64,6 +64,7 @@ class FeedShipment {
     Round round{.cursors = cursors_};
     if (Result<void> read = read_all_shards(round); !read) return read.error();
     if (!round.gap.empty()) {
+      last_problem_.clear();
       report("the archive has a gap, because " + round.gap +
              ". Later times can be restored only from the next backup");
       has_unreported_gap_ = true;
@@ -305,7 +306,8 @@ class FeedShipment {
       if (chunk->first_offset > cursor.position.offset - cursor.tail.size())
         round.gap = name + " was too small for the changes since the last file, or a disk is low";
       if (chunk->id != cursor.position.feed_id)
-        round.gap = name + " was off, or a restore or an import has written a stream";
+        round.gap =
+            name + " was off, or an import has written a stream with deleted pending entries";
       if (!round.gap.empty()) return {};
       const std::string_view bytes = end.advance(chunk->bytes, round.has_changes);
       if (bytes.empty() && chunk->bytes.size() >= size_bytes) {  // one large entry
