@@ -101,6 +101,17 @@ def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_
         assert copy("DBSIZE") == 102
 
 
+@pytest.mark.parametrize("harm", [lambda files: files[-1].write_bytes(b"seshat"), lambda files: shutil.rmtree(files[0].parent)], ids=["damaged", "lost"])
+def test_an_archiver_that_cannot_continue_its_files_raises_the_alert_also_in_a_standby(start_cluster, folder, harm):
+    cluster = start_cluster(1)
+    cluster.database(0)("SESHAT.IMPORT", "APPLY", 0, "", "following")
+    with Archiver(folder, cluster.running()) as archiver:
+        archiver.kill()
+        harm(archiver.files())
+        archiver.start().await_backups(2)
+        assert metric(cluster.running()[0], "seshat_feed_archive_gap_timestamp_seconds") > 0
+
+
 def test_keep_deletes_only_what_no_backup_needs(start_cluster, folder):
     cluster = start_cluster(1)
     with Archiver(folder, cluster.running(), "--keep", 2, every="1s") as archiver:
@@ -135,7 +146,7 @@ def test_a_copy_of_the_cluster_writes_an_archive_of_its_own(start_cluster, folde
 def test_a_bucket_with_the_least_rights(start_cluster, folder, cleanup, monkeypatch):
     cluster, storage = start_cluster(1), Storage("s3", folder, cleanup, monkeypatch)
     keys = cluster.database(0)
-    keys("ACL", "SETUSER", "archiver", "on", ">secret", "+seshat.backup", "+seshat.archive", "+seshat.feed|set", "+seshat.forward")
+    keys("ACL", "SETUSER", "archiver", "on", ">secret", "+seshat.backup", "+seshat.archive", "+seshat.members", "+seshat.feed|set", "+seshat.forward")
     monkeypatch.setenv("SESHAT_CLIENT_REQUIREPASS", "secret")
     with Archiver(folder, cluster.running(), "--user", "archiver", "--keep", 2, to=storage.url, every="3s") as archiver:
         monkeypatch.delenv("SESHAT_CLIENT_REQUIREPASS")

@@ -104,7 +104,7 @@ def start_bank(cleanup, count):
 def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder):
     cluster = start_bank(cleanup, 1)
     node, wal = cluster.nodes[0], cluster.directory / "wal"
-    with Archiver(folder, [node]) as archiver, Bank(cluster) as bank:
+    with Archiver(folder, [node], "--keep", 24) as archiver, Bank(cluster) as bank:
         bank.await_progress(20)
         await_archive(node, lambda: None)
         archiver.pause()  # SQL's archive is now ahead
@@ -114,6 +114,7 @@ def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder
         flushed_at = time.time()
         assert eventually(lambda: node.redis("FLUSHALL") == b"OK")
         await_archive(node, lambda: None)
+    assert "  from 2" in done(seshat("archive", archiver.to)) and len(list(archiver.to.glob("*.backup"))) == 1
     change = done(seshat("archive", archiver.to, "--flushes")).split()[0]
     bank.check(archiver.to, wal, ["--before", change], flushed_at - 1)
     bank.check(folder / "earlier", wal, ["--until", "latest", "--shards", 1], bank.acknowledged["sql"][0][0] + 0.001)

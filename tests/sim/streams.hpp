@@ -455,9 +455,10 @@ inline void SimulatedNetwork::flush() {
     send_from_link(id, peer);
     // In separate packets, so that each may be lost, duplicated or reordered.
     for (PeerMessage& message : std::exchange(peer.messages, {})) {
-      Frame frame;
-      frame.messages.push_back(std::move(message));
-      send_frame(id, peer.out, std::move(frame));
+      const auto frame =
+          std::make_unique<Frame>();  // on the stack, g++ 16 warns wrongly of its move
+      frame->messages.push_back(std::move(message));
+      send_frame(id, peer.out, std::move(*frame));
     }
   }
 }

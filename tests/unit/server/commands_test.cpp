@@ -137,7 +137,8 @@ TEST_CASE("the kind of a command says which function it has", "[commands]") {
 TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
   for (const Command* command : with_subcommands()) {
     INFO(command->name);
-    if (command->name.starts_with("seshat.import|")) {  // +@read and +@write must not allow it
+    // +@read and +@write must not allow these.
+    if (command->name.starts_with("seshat.import|") || command->name.starts_with("seshat.feed|")) {
       CHECK((command->flags & (kWrite | kReadOnly)) == 0);
       continue;
     }

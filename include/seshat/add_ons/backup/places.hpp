@@ -207,8 +207,9 @@ class OutputFile {
                ? Result<void>()
                : detail::file_error(location, "can't be deleted");
   const auto remove_result = Rclone::run({"deletefile", location});
-  return remove_result ? Result<void>()
-                       : Error{location + " can't be deleted: " + remove_result.error().text};
+  return remove_result || remove_result.error().text == Rclone::kNotFoundMessage
+             ? Result<void>()
+             : Error{location + " can't be deleted: " + remove_result.error().text};
 }
 
 }  // namespace seshat::backup

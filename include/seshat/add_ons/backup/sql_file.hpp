@@ -64,7 +64,8 @@ inline constexpr std::string_view kWalOriginFileName = "seshat-origin";
 [[nodiscard]] inline std::string_view find_wal_origin(std::string_view first_chunk) {
   if (!first_chunk.starts_with(kWalOriginFileName) || first_chunk.size() < 1024) return {};
   const std::string_view rest = first_chunk.substr(512);
-  return rest.substr(0, rest.find_first_not_of("0123456789ABCDEF/-, \n"));
+  return rest.substr(0,
+                     rest.find_first_not_of("0123456789ABCDEFabcdefghijklmnopqrstuvwxyz=/-, \n"));
 }
 // Adds `line` to the file kWalOriginFileName at the beginning of `first_chunk`.
 inline void append_to_wal_origin(std::string& first_chunk, const std::string& line) {

@@ -28,6 +28,7 @@
 
 #include "seshat/add_ons/cli/backup.hpp"
 #include "seshat/add_ons/cli/feed/shipper.hpp"
+#include "seshat/add_ons/cli/reshard.hpp"
 #include "seshat/add_ons/sql/postgres/restored_database.hpp"
 #include "seshat/cluster/history.hpp"
 
@@ -275,6 +276,12 @@ class BackupScheduler {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
     }
+    // A shard without slots may have its replicas on nodes that the reply above lacks.
+    for (const Options& member : shipper_ ? detail::fetch_member_connect_options(options_, *client)
+                                          : std::vector<Options>()) {
+      if (!std::ranges::contains(node_addresses_, member.address))
+        node_addresses_.push_back(member.address);
+    }
     // A node of 1.2 replies with an error. Its history is then unknown, and continues any other.
     const auto history =
         client->call({"SESHAT.BACKUP", "HISTORY"}, detail::deadline_after_ms(10'000));
@@ -300,7 +307,12 @@ class BackupScheduler {
     file_names_in_folder_ = *std::move(file_names);
     const std::string plain_suffix = cluster_suffix_;
     choose_series();
-    while (shipper_ && shipper_->follow(cluster_suffix_, node_addresses_).is_other_history) {
+    const auto names_feed_file = [this] {
+      return !cluster_backup_names_.empty() &&
+             origin_of_newest(cluster_backup_names_).first_feed_file != 0;
+    };
+    while (shipper_ &&
+           shipper_->follow(cluster_suffix_, node_addresses_, names_feed_file()).is_other_history) {
       other_series_.insert(std::exchange(cluster_suffix_, plain_suffix));
       choose_series();
     }

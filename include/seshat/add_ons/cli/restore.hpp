@@ -199,9 +199,12 @@ inline Result<void> restore_with_feed(
   return result ? cluster_writer.finish() : result;
 }
 
+// `last_batches` are those of the outbox with whose claim SQL must end; see feed/replay.hpp. If this
+// adds some, it fails, and must be called again.
 inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
                                              const Options& options, backup::InputFile& file,
-                                             std::ostream& err, BackupSummary& summary) {
+                                             std::ostream& err, BackupSummary& summary,
+                                             std::set<std::uint32_t>& last_batches) {
   std::optional<postgres::DatabaseRestorer> sql_restorer;
   const auto on_sql_chunk = [&](std::string_view bytes) -> Result<void> {
     if (options.omits_sql) return {};
@@ -234,13 +237,14 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   Result<void> result;
   if (options.restore_until_us && FeedReplay::can_continue(info)) {
     result = replay.emplace(options, file.name(), info).plan();
-    if (sql_restorer) sql_restorer->limit_replay(replay->outbox_limit());
+    if (sql_restorer) sql_restorer->limit_replay({replay->wal_end(), last_batches});
   } else if (options.restore_until_us) {
     if (!sql_restorer || options.first_excluded_change)
       return Error{"--until needs a backup that was made with --feed, or one with an SQL database"};
     err << "seshat: this backup was made without --feed, so the keys stay those of the backup\n";
   }
   if (result && sql_restorer) result = replay_sql(*sql_restorer, options, err, summary);
+  if (result && sql_restorer && replay) result = replay->check_sql(*sql_restorer, last_batches);
   if (!result) return result;
   const NewClusterOptions layout = choose_layout(options, info, sql_restorer.has_value());
   const auto copy_backup = [&](backup::RecordSink& writer) {
@@ -256,7 +260,8 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
 }
 
 inline CommandOutcome restore_from_file(const std::string& location, const Options& options,
-                                        std::ostream& err, BackupSummary& summary) {
+                                        std::ostream& err, BackupSummary& summary,
+                                        std::set<std::uint32_t>& last_batches) {
   Result<backup::InputFile> file = backup::InputFile::open(location);
   if (!file) return make_refusal_outcome(file.error().text);
   summary.file = file->name();
@@ -266,7 +271,7 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
   const auto cluster_writer = NewClusterWriter::create(options.data_dir);
   if (!cluster_writer) return make_refusal_outcome(cluster_writer.error().text + error_suffix);
   const Result<void> restore_result =
-      restore_into_new_cluster(**cluster_writer, options, *file, err, summary);
+      restore_into_new_cluster(**cluster_writer, options, *file, err, summary, last_batches);
   return restore_result ? CommandOutcome{kDone}
                         : make_refusal_outcome(file->name() + ": " + restore_result.error().text +
                                                error_suffix);
@@ -281,7 +286,10 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
         choose_backup_to_restore(options.positional_argument, max_backup_start_us);
     if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
-    CommandOutcome outcome = restore_from_file(*location, options, err, summary);
+    std::set<std::uint32_t> last_batches;
+    CommandOutcome outcome = restore_from_file(*location, options, err, summary, last_batches);
+    if (!last_batches.empty())
+      outcome = restore_from_file(*location, options, err, summary = {}, last_batches);
     if (*location == options.positional_argument ||
         !is_backup_after_target_time(summary.info, options))
       return outcome;

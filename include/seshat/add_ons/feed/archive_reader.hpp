@@ -24,6 +24,8 @@
 namespace seshat::feed {
 
 inline constexpr std::uint64_t kLatestMs = ~std::uint64_t{0} / 1000;
+// At the end of an archive, the parts of a transaction or a move may lag by this much.
+inline constexpr std::uint64_t kMaxLagMs = 10'000;
 
 struct ArchiveIndex {
   struct Shard {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/add_ons/feed/archive_steps.hpp - SESHAT.ARCHIVE, with which `seshat backup --feed` reads the feeds.
 //
-//   SHARDS                  replies with a map: cluster, history, wal-end, and the list of shards
+//   SHARDS                  replies with a map: has-sql, cluster, history, wal-end, and the shards
 //   READ shard offset       replies with a map: id (0: the feed is off), first-offset, end-offset,
 //                           time-ms, and the next bytes. They are missing if the feed lacks `offset`
 //   DONE until-ms has-gap   tells the cluster how far the archive has come, for its metrics
@@ -17,6 +17,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/add_ons/backup/source.hpp"
 #include "seshat/cluster/callback_waiters.hpp"
 #include "seshat/server/requests.hpp"
 
@@ -69,7 +70,10 @@ struct ArchiveStep {
     const RoutingTable& routing = store().routing_table();
     const std::vector<GroupId> shards = shards_with_feed(routing);
     resp::Writer reply = request.writer();
-    reply.map(4);
+    const auto* backups = find_part<BackupSource>(server.add_on_parts);
+    reply.map(5);
+    reply.field("has-sql", std::uint64_t{backups != nullptr &&
+                                         backups->sql_state() == BackupSource::SqlState::kInUse});
     reply.field("cluster", server.topology().cluster_id);
     reply.field("history", history);
     reply.field("wal-end", wal_end != metrics.end() ? wal_end->value : 0);
@@ -128,7 +132,7 @@ struct ArchiveStep {
     if (std::ranges::count(split(store().disabled_add_ons(), " "), "feed") != 0)
       return refuse("ERR not all nodes have the add-on feed");
     const auto on_done = [*this](const Outcome* outcome) {
-      if (outcome == nullptr || outcome->kind != Outcome::Kind::kReply)
+      if (outcome == nullptr || !outcome->reply.starts_with('+'))
         return refuse("TRYAGAIN shard 1 has not recorded it");
       request.writer().simple_string("OK");
       request.requests.finish(request);

@@ -30,8 +30,7 @@ inline void turn_off(WriteCall& call) {
   call.reply.simple_string("OK");
 }
 
-// Implements ARCHIVED until-ms has-gap, which SESHAT.ARCHIVE DONE proposes to shard 1. It lacks the
-// flag kWrite, so that it also works in a standby.
+// Implements ARCHIVED until-ms has-gap, which SESHAT.ARCHIVE DONE proposes to shard 1.
 inline void record_archive(WriteCall& call) {
   if (call.is_validation_only()) return;
   if (Feed& feed = call.keyspace->rules().feed; feed.is_on()) {
@@ -54,6 +53,7 @@ inline Lookup reply_offset(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
+// Without kWrite: these change no key, so they also work in a standby, and +@write does not allow them.
 inline constexpr std::uint32_t kFlags = kAdmin | kNoScript | kNoMulti;
 
 // clang-format off
@@ -64,7 +64,7 @@ inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_a
      .find_refusal = &refuse_from_clients, .access_scope = AccessScope::kIndependentKeys,
      .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|del", .write = &turn_off, .feed = kFeedByHandler, .arity = 2,
-     .flags = kFlags | kWrite, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Turns the feed of changes off, and frees its space",
      .access_scope = AccessScope::kEverything, .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|offset", .read = &reply_offset, .arity = 2, .flags = kFlags,
@@ -73,7 +73,7 @@ inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_a
      .access_scope = AccessScope::kEverything, .reply_merge_policy = ReplyMergePolicy::kSum,
      .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|set", .write = &set_limit, .feed = kFeedByHandler, .arity = 3,
-     .flags = kFlags | kWrite, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Makes each shard keep its latest changes for replicas, up to a size such as 1gb",
      .syntax = "size", .access_scope = AccessScope::kEverything,
      .min_cluster_version = ClusterVersion::k2_0},

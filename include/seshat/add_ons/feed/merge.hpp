@@ -26,6 +26,7 @@
 #include <optional>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "seshat/add_ons/feed/archive_reader.hpp"
@@ -55,7 +56,9 @@ class FeedMerge {
         if (earliest == nullptr || shard.time_ms() < earliest->time_ms()) earliest = &shard;
       }
       if (earliest == nullptr || !result_) return result_;
-      (void)take_next(*earliest);
+      const std::uint64_t time_ms = earliest->time_ms();
+      if (!take_next(*earliest) && !std::exchange(has_met_exclusion_, false))
+        starved_at_ms_ = std::min(starved_at_ms_, time_ms);
     }
   }
   // Returns the time up to which run() has left nothing out, or kLatestMs.
@@ -66,6 +69,8 @@ class FeedMerge {
     }
     return time_ms;
   }
+  // Returns the time of the first entry that needs one which the archive lacks, or kLatestMs.
+  [[nodiscard]] std::uint64_t starved_at_ms() const { return starved_at_ms_; }
   // Calls `visit` with the entries that run() has not reached, in no useful order.
   [[nodiscard]] Result<void> visit_rest(const std::function<void(const Entry&)>& visit) {
     for (auto& [id, shard] : shards_) {
@@ -84,6 +89,7 @@ class FeedMerge {
     // are older than the backup.
     bool is_in_use;
     bool is_stopped = false;
+    bool is_stopped_by_exclusion = false;
     std::set<std::uint64_t> visited_offsets = {};  // of parts that came with their `commit`
 
     [[nodiscard]] std::uint64_t time_ms() const { return reader.entry().time_ms; }
@@ -104,9 +110,13 @@ class FeedMerge {
     return true;
   }
   [[nodiscard]] bool take_next(Shard& shard) {
+    has_met_exclusion_ = shard.is_stopped_by_exclusion;
     if (shard.is_stopped || shard.reader.is_at_end() || !result_) return false;
     shard.is_stopped = true;  // this also ends a cycle in a forged archive
-    if (!try_visit(shard)) return false;
+    if (!try_visit(shard)) {
+      shard.is_stopped_by_exclusion = has_met_exclusion_;
+      return false;
+    }
     shard.is_stopped = false;
     advance(shard.reader);
     return true;
@@ -128,7 +138,8 @@ class FeedMerge {
       return true;
     }
     if (const Words note = entry.note("commit"); !note.empty()) return try_commit(shard, note);
-    if (exclude_(shard.id, shard.reader.offset(), entry)) return false;
+    has_met_exclusion_ = exclude_(shard.id, shard.reader.offset(), entry);
+    if (has_met_exclusion_) return false;
     if (result_) result_ = visit_(entry);
     return true;
   }
@@ -145,9 +156,9 @@ class FeedMerge {
     const auto is_excluded = [this](const auto& part) {
       return exclude_(part.first->id, part.second.offset(), part.second.entry());
     };
-    if (exclude_(decider.id, decider.reader.offset(), decider.reader.entry()) ||
-        std::ranges::any_of(parts, is_excluded))
-      return false;
+    has_met_exclusion_ = exclude_(decider.id, decider.reader.offset(), decider.reader.entry()) ||
+                         std::ranges::any_of(parts, is_excluded);
+    if (has_met_exclusion_) return false;
     if (result_) result_ = visit_(decider.reader.entry());
     for (const auto& [shard, part] : parts) {
       Entry entry{part.entry().time_ms, part.entry().commands};
@@ -168,6 +179,8 @@ class FeedMerge {
   const Exclude exclude_;
   const Visit visit_;
   std::map<std::uint64_t, Shard> shards_;
+  bool has_met_exclusion_ = false;  // why the last attempt has failed
+  std::uint64_t starved_at_ms_ = kLatestMs;
   Result<void> result_;  // the first error
 };
 

@@ -71,6 +71,8 @@ inline Result<std::uint64_t> check_feed_after(const std::string& location,
   report.restorable_ranges_text +=
       "  from " + format_iso_time_us(info.taken_at_ms * 1000) + " to " +
       format_iso_time_us(std::max(until_ms, info.taken_at_ms) * 1000) + "\n";
+  if (merge.starved_at_ms() + feed::kMaxLagMs < index->complete_until_ms)
+    report.problems.push_back(folder.location() + " lacks the last changes of a shard");
   if (index->is_gap_reported && newest_first_file > index->last_file) {
     report.restorable_ranges_text +=
         "  then a gap, which `seshat backup` has reported at the time\n";

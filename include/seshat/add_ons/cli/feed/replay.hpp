@@ -2,7 +2,7 @@
 // seshat/add_ons/cli/feed/replay.hpp - `seshat restore --until`: continues a backup from the feed's archive.
 //
 //   plan()     merges the feeds without writing, and so finds gaps and damage early
-//              (the caller restores SQL, within outbox_limit())
+//              (the caller restores SQL, up to wal_end(), and calls check_sql())
 //   restore()  backup, then FeedMerge ──> one import into one shard ──> a reshard
 //
 // Nothing expires during an import, because a later command may extend a key's life. One shard can
@@ -11,7 +11,8 @@
 // Each command of at_commit must run once. SQL claims a batch of them, a shard runs it, and then SQL
 // deletes it. No clock is trusted with that order:
 //
-// 1. SQL ends before it can have deleted a batch that the keys lack: with the claim of that batch.
+// 1. SQL must still have each row that the keys lack. If it has deleted one, the restore begins
+//    again, and SQL then ends with the claim of that row's batch.
 // 2. The keys end before a batch whose claim SQL lacks.
 // 3. Rows that are in both are deleted from the outbox.
 //
@@ -21,8 +22,10 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <vector>
@@ -174,15 +177,38 @@ class FeedReplay {
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged;
     if (options_.first_excluded_change && !has_met_change)
       return Error{"the archive does not lead from this backup to that change" + describe_end()};
-    outbox_limit_.end_lsn = index_.wal_end;
+    const std::uint64_t starved_at_ms = merge.starved_at_ms();
+    const bool is_at_end =
+        until_ms_ == feed::kLatestMs && starved_at_ms + feed::kMaxLagMs >= index_.complete_until_ms;
+    if (starved_at_ms != feed::kLatestMs && !is_at_end && !options_.is_forced)
+      return Error{
+          "the archive lacks changes of a shard from " + format_iso_time_us(starved_at_ms * 1000) +
+          " on. Name an earlier time, or use a newer backup; --force restores what is there"};
     if (options_.omits_sql || options_.sql_config.archive_dir.empty()) return {};
     return merge.visit_rest([this](const feed::Entry& entry) {
-      if (const Words note = entry.note("outbox"); !note.empty())
-        outbox_limit_.batches.insert(static_cast<std::uint32_t>(feed::number_at(note, 0)));
+      for_each_outbox_row(entry, [this](std::uint64_t batch, std::uint64_t position, bool) {
+        omitted_rows_.emplace_back(batch, position);
+      });
     });
   }
-  [[nodiscard]] const postgres::DatabaseRestorer::OutboxLimit& outbox_limit() const {
-    return outbox_limit_;
+  // Returns how far the WAL may be replayed. Later commits may depend on changes that are not archived.
+  [[nodiscard]] std::uint64_t wal_end() const { return index_.wal_end; }
+  // Checks the restored SQL. Adds the batches that it has deleted too early to `deleted_batches`.
+  [[nodiscard]] Result<void> check_sql(const postgres::DatabaseRestorer& sql,
+                                       std::set<std::uint32_t>& deleted_batches) const {
+    const std::uint64_t omitted_at_ms = sql.first_commit_beyond_limit_us() / 1000;
+    if (omitted_at_ms != 0 && !options_.is_forced &&
+        omitted_at_ms + feed::kMaxLagMs < std::min(until_ms_, index_.complete_until_ms))
+      return Error{"keys and SQL fit together only up to " +
+                   format_iso_time_us(omitted_at_ms * 1000) +
+                   ", because `seshat backup --feed` has reached no node with SQL. Name that time, "
+                   "or add --force"};
+    if (!deleted_batches.empty()) return {};  // SQL has ended with the first of them
+    for (const auto& [batch, position] : omitted_rows_) {
+      if (sql.has_replayed_claim(batch) && !sql.has_outbox_row(batch, position))
+        deleted_batches.insert(static_cast<std::uint32_t>(batch));
+    }
+    return deleted_batches.empty() ? Result<void>() : Error{"SQL is ahead of the keys"};
   }
   [[nodiscard]] bool uses_databases_above_15() const { return uses_databases_above_15_; }
 
@@ -262,6 +288,18 @@ class FeedReplay {
     if (const Words rule = rule_of(entry); feed::number_at(rule, 2) >= kStandardDatabaseCount)
       uses_databases_above_15_ = true;
   }
+  // Calls visit(batch, position, has_failed).
+  static void for_each_outbox_row(
+      const feed::Entry& entry,
+      const std::function<void(std::uint64_t, std::uint64_t, bool)>& visit) {
+    const Words note = entry.note("outbox");
+    for (std::size_t i = 1; i < note.size(); ++i) {
+      const bool has_failed = note[i].starts_with('-');
+      visit(feed::number_at(note, 0),
+            parse_number<std::uint64_t>(note[i].substr(has_failed ? 1 : 0)).value_or(0),
+            has_failed);
+    }
+  }
   [[nodiscard]] static Words rule_of(const feed::Entry& entry) {
     Words words;
     for (std::string_view note : entry.notes) {
@@ -274,13 +312,9 @@ class FeedReplay {
   [[nodiscard]] static Result<void> apply(const feed::Entry& entry, ImportWriter& writer,
                                           postgres::DatabaseRestorer* sql) {
     writer.add_rule(rule_of(entry));
-    const Words note = sql != nullptr ? entry.note("outbox") : Words();
-    for (std::size_t i = 1; i < note.size(); ++i) {
-      const bool has_failed = note[i].starts_with('-');
-      sql->on_outbox_row_executed(
-          feed::number_at(note, 0),
-          parse_number<std::uint64_t>(note[i].substr(has_failed ? 1 : 0)).value_or(0), has_failed);
-    }
+    if (sql != nullptr)
+      for_each_outbox_row(
+          entry, std::bind_front(&postgres::DatabaseRestorer::on_outbox_row_executed, sql));
     for (const auto& [database, words] : entry.commands) {
       if (Result<void> added = writer.add_command(database, words); !added) return added;
     }
@@ -292,7 +326,8 @@ class FeedReplay {
   backup::FeedFolder folder_;
   const std::uint64_t until_ms_ = options_.restore_until_us.value_or(0) / 1000;
   feed::ArchiveIndex index_;
-  postgres::DatabaseRestorer::OutboxLimit outbox_limit_;
+  std::vector<std::pair<std::uint64_t, std::uint64_t>>
+      omitted_rows_;  // of outboxes: batch, position
   bool uses_databases_above_15_ = false;
 };
 

@@ -20,13 +20,14 @@
 #include <mutex>
 #include <optional>
 #include <ostream>
+#include <set>
 #include <string>
 #include <thread>
 #include <vector>
 
 #include "seshat/add_ons/backup/feed_files.hpp"
 #include "seshat/add_ons/cli/client.hpp"
-#include "seshat/add_ons/feed/entry.hpp"
+#include "seshat/add_ons/feed/archive_reader.hpp"
 #include "seshat/base/clock.hpp"
 #include "seshat/cluster/history.hpp"
 
@@ -53,30 +54,34 @@ class FeedShipment {
   [[nodiscard]] const std::string& cluster_suffix() const { return cluster_suffix_; }
   [[nodiscard]] const ShippingStatus& status() const { return status_; }
 
-  // Stores what is new. Returns whether more is waiting.
-  [[nodiscard]] Result<bool> ship(const std::vector<HostPort>& addresses) {
+  // Stores what is new. Returns whether more is waiting. `must_have_files` says that a backup names one.
+  [[nodiscard]] Result<bool> ship(const std::vector<HostPort>& addresses, bool must_have_files) {
     for (const HostPort& address : addresses) {
       if (std::ranges::count(nodes_, address, &Node::address) == 0) nodes_.push_back({address});
     }
     if (!has_resumed_) {
-      if (Result<void> resumed = resume(); !resumed) return resumed.error();
+      if (Result<void> resumed = resume(must_have_files); !resumed) return resumed.error();
     }
     Round round{.cursors = cursors_};
     if (Result<void> read = read_all_shards(round); !read) return read.error();
     if (!round.gap.empty()) {
-      last_problem_.clear();
-      report("the archive has a gap, because " + round.gap +
-             ". Later times can be restored only from the next backup");
-      has_unreported_gap_ = true;
-      cursors_.clear();
+      // Another program may have archived those changes.
+      const Result<std::vector<std::uint64_t>> files = folder_.list();
+      has_resumed_ = !files || files->empty() || files->back() <= last_number_;
+      if (has_resumed_) begin_again(round.gap);
       return true;
     }
-    if (round.has_changes || status_.last_file == 0 ||
+    if (round.news.has_changes || status_.last_file == 0 ||
         detail::SteadyClock::now() >= idle_file_at_) {
       if (Result<void> stored = store(round); !stored) return stored.error();
     }
     if (!round.problem.empty()) return Error{round.problem};
     return round.has_backlog;
+  }
+  // Makes the cluster's metrics show an archive that has never begun as one that is far behind.
+  void report_if_not_begun() {
+    if (status_.last_file == 0 && !status_.is_other_history)
+      (void)call_any_node({"SESHAT.ARCHIVE", "DONE", "1000", "0"});
   }
   // Prints a problem, but the same one only once a minute.
   void report(const std::string& problem) {
@@ -96,6 +101,11 @@ class FeedShipment {
     std::unique_ptr<Client> client = {};
     bool has_failed = false;  // in this round
   };
+  struct News {
+    bool has_changes = false;
+    // For each move: the shard that has sent keys, and the offset after their last change there.
+    std::vector<std::pair<std::uint64_t, std::uint64_t>> source_offsets = {};
+  };
   // The end of one shard's archive.
   struct Cursor {
     backup::FeedPosition position;
@@ -103,11 +113,14 @@ class FeedShipment {
     std::string tail = {};  // the last bytes
 
     // Moves past the complete entries in `bytes`, and returns them.
-    std::string_view advance(std::string_view bytes, bool& has_changes) {
+    std::string_view advance(std::string_view bytes, News& news) {
       feed::Entry entry{time_ms};
       std::string_view rest = bytes;
-      while (entry.take_from(rest))
-        has_changes = has_changes || !entry.commands.empty() || !entry.notes.empty();
+      while (entry.take_from(rest)) {
+        news.has_changes = news.has_changes || !entry.commands.empty() || !entry.notes.empty();
+        if (const feed::Words note = entry.note("after"); !note.empty())
+          news.source_offsets.emplace_back(feed::number_at(note, 0), feed::number_at(note, 1));
+      }
       bytes.remove_suffix(rest.size());
       time_ms = entry.time_ms;
       position.offset += bytes.size();
@@ -120,7 +133,8 @@ class FeedShipment {
   struct Round {
     std::map<std::uint64_t, Cursor> cursors;  // by shard
     backup::FeedFileBuilder file = {};
-    bool has_changes = false;
+    News news = {};
+    std::set<std::uint64_t> reached_shards = {};
     bool has_backlog = false;
     std::string problem = {};  // why a shard could not be read
     std::string gap = {};
@@ -131,18 +145,24 @@ class FeedShipment {
     std::string bytes;
   };
 
-  // Finds the end of the archive. A damaged file counts as missing.
-  [[nodiscard]] Result<void> resume() {
-    Result<std::vector<std::uint64_t>> files = folder_.list();
+  void begin_again(const std::string& reason) {
+    last_problem_.clear();
+    report("the archive has a gap, because " + reason +
+           ". Later times can be restored only from the next backup");
+    has_unreported_gap_ = true;
+    cursors_.clear();
+  }
+  // Finds the end of the archive.
+  [[nodiscard]] Result<void> resume(bool must_have_files) {
+    const Result<std::vector<std::uint64_t>> files = folder_.list();
     if (!files) return files.error();
-    last_number_ = files->empty() ? 0 : files->back();
-    for (; !files->empty() && cursors_.empty(); files->pop_back()) {
-      if (Result<void> downloaded = folder_.download({&files->back(), 1}); !downloaded)
+    if (files->empty() && must_have_files) begin_again(folder_.location() + " has lost its files");
+    if (!files->empty()) {
+      last_number_ = files->back();
+      if (Result<void> downloaded = folder_.download({&last_number_, 1}); !downloaded)
         return downloaded;
-      if (const Result<void> read = resume_after(files->back()); !read) {
-        report(read.error().text);
-        cursors_.clear();
-      }
+      if (const Result<void> read = resume_after(last_number_); !read)
+        begin_again(read.error().text);
       folder_.forget_downloads();
     }
     has_resumed_ = true;
@@ -156,8 +176,8 @@ class FeedShipment {
       if (!bytes) return bytes.error();
       Cursor& cursor = cursors_[section.start.shard] = {section.start, section.time_ms,
                                                         bytes->substr(0, section.overlap_bytes)};
-      bool has_changes = false;
-      (void)cursor.advance(std::string_view(*bytes).substr(section.overlap_bytes), has_changes);
+      News news;
+      (void)cursor.advance(std::string_view(*bytes).substr(section.overlap_bytes), news);
     }
     first_file_ = header->first_file;
     history_ = HistorySummary::parse(header->history);
@@ -250,15 +270,21 @@ class FeedShipment {
   [[nodiscard]] Result<void> read_all_shards(Round& round) {
     for (Node& node : nodes_) node.has_failed = false;
     has_seen_other_history_ = false;
+    bool needs_wal_end = true;
     const auto list_shards = [&](Node& node) -> Result<resp::Value> {
       Result<resp::Value> reply = call(node, {"SESHAT.ARCHIVE", "SHARDS"});
       if (!reply) return reply;
       const auto history = HistorySummary::parse(detail::field_as_text(*reply, "history"));
       if (!history.may_continue(history_)) return other_history_error(node);
+      if (needs_wal_end && detail::field_as_number(*reply, "has-sql") == 1 &&
+          detail::field_as_number(*reply, "wal-end") == 0)
+        return Error{"this node has no SQL"};
       round.file.header.history = history.shortened().to_text();
       return reply;
     };
-    const Result<resp::Value> listing = at_any_node(preferred_nodes_[0], list_shards);
+    Result<resp::Value> listing = at_any_node(preferred_nodes_[0], list_shards);
+    needs_wal_end = false;
+    if (!listing) listing = at_any_node(preferred_nodes_[0], list_shards);
     status_.is_other_history = !listing && has_seen_other_history_;
     if (!listing) return listing.error();
     const resp::Value* shards = detail::find_field(*listing, "shards");
@@ -278,9 +304,25 @@ class FeedShipment {
       status_.is_other_history = !read && has_seen_other_history_;
       if (!read && (status_.is_other_history || (is_in_use && cursors_.empty())))
         return Error{read.error().text};
+      if (read) round.reached_shards.insert(id);
       if (read && is_in_use) until_ms = std::min(until_ms, round.cursors[id].time_ms);
     }
     if (round.problem.empty() && !round.has_backlog) round.file.header.complete_until_ms = until_ms;
+    return check_sources_of_moves(round);
+  }
+  // A shard that has given all its keys away may be lost for good before its last changes are read.
+  [[nodiscard]] Result<void> check_sources_of_moves(Round& round) {
+    for (const auto& [shard, offset] : round.news.source_offsets) {
+      const auto cursor = round.cursors.find(shard);
+      if (round.reached_shards.contains(shard) ||
+          (cursor != round.cursors.end() && cursor->second.position.offset >= offset))
+        continue;
+      const std::string problem = "no node has the last changes of shard " + std::to_string(shard);
+      if (!gives_up_source_at_) gives_up_source_at_ = detail::deadline_after_ms(feed::kMaxLagMs);
+      if (detail::SteadyClock::now() < gives_up_source_at_) return Error{problem};
+      round.gap = problem;
+    }
+    gives_up_source_at_.reset();
     return {};
   }
 
@@ -309,7 +351,7 @@ class FeedShipment {
         round.gap =
             name + " was off, or an import has written a stream with deleted pending entries";
       if (!round.gap.empty()) return {};
-      const std::string_view bytes = end.advance(chunk->bytes, round.has_changes);
+      const std::string_view bytes = end.advance(chunk->bytes, round.news);
       if (bytes.empty() && chunk->bytes.size() >= size_bytes) {  // one large entry
         size_bytes = 2 * chunk->bytes.size();
         continue;
@@ -318,7 +360,8 @@ class FeedShipment {
           !added)
         return added;
       round.cursors[shard] = end;
-      if (end.position.offset < chunk->end_offset) round.has_backlog = round.has_changes = true;
+      if (end.position.offset < chunk->end_offset)
+        round.has_backlog = round.news.has_changes = true;
       if (is_in_use && !bytes.empty()) check_clock(shard, chunk->time_ms);
       return {};
     }
@@ -385,6 +428,7 @@ class FeedShipment {
   bool has_unreported_gap_ = false;
   bool has_reported_skew_ = false;
   detail::Deadline idle_file_at_;
+  std::optional<detail::Deadline> gives_up_source_at_;
   std::string last_problem_;
   detail::Deadline repeat_at_;
 };
@@ -402,10 +446,12 @@ class FeedShipper {
 
   // Ships the cluster with this suffix from now on. Waits a few seconds for its first file.
   [[nodiscard]] ShippingStatus follow(const std::string& cluster_suffix,
-                                      const std::vector<HostPort>& addresses) {
+                                      const std::vector<HostPort>& addresses,
+                                      bool must_have_files) {
     change([&] {
       if (std::exchange(cluster_suffix_, cluster_suffix) != cluster_suffix) status_ = {};
       addresses_ = addresses;
+      must_have_files_ = must_have_files;
     });
     std::unique_lock lock(mutex_);
     changed_.wait_for(lock, std::chrono::seconds(10),
@@ -435,10 +481,14 @@ class FeedShipper {
       if (!shipment || shipment->cluster_suffix() != cluster_suffix_)
         shipment.emplace(options_, cluster_suffix_, err_);
       const std::vector<HostPort> addresses = addresses_;
+      const bool must_have_files = must_have_files_;
       const auto next_round_at = detail::SteadyClock::now() + interval;
       lock.unlock();
-      const Result<bool> has_backlog = shipment->ship(addresses);
-      if (!has_backlog) shipment->report(has_backlog.error().text);
+      const Result<bool> has_backlog = shipment->ship(addresses, must_have_files);
+      if (!has_backlog) {
+        shipment->report(has_backlog.error().text);
+        shipment->report_if_not_begun();
+      }
       lock.lock();
       if (shipment->cluster_suffix() == cluster_suffix_) status_ = shipment->status();
       changed_.notify_all();
@@ -453,6 +503,7 @@ class FeedShipper {
   std::condition_variable changed_;
   std::string cluster_suffix_;
   std::vector<HostPort> addresses_;
+  bool must_have_files_ = false;
   ShippingStatus status_;
   bool is_stopping_ = false;
   std::thread thread_{[this] { run(); }};

@@ -70,8 +70,8 @@ class DatabaseRestorer {
   // at_commit that has left the outbox.
   struct OutboxLimit {
     Lsn end_lsn = 0;  // no commit that begins here or later is replayed
-    std::set<std::uint32_t>
-        batches;  // the replay ends with the first commit that claims one of these
+    // The replay ends with the first commit that claims one of these.
+    std::set<std::uint32_t> batches;
   };
   void limit_replay(OutboxLimit limit) { outbox_limit_ = std::move(limit); }
   // Restores the databases, replaying archived WAL up to the time `until_us`. If `until_us` is
@@ -89,9 +89,16 @@ class DatabaseRestorer {
     const auto found = replayed_xids_.find(static_cast<std::uint16_t>(batch >> 16));
     return found != replayed_xids_.end() && found->second[batch & 0xffff];
   }
+  [[nodiscard]] bool has_outbox_row(std::uint64_t batch, std::uint64_t position) const {
+    const auto found = claimed_batches_.find(batch);
+    return found != claimed_batches_.end() && found->second.row_ids.contains(position & kRowIdMask);
+  }
+  // Returns the Unix time of the commit at which OutboxLimit::end_lsn has ended the replay, or 0.
+  [[nodiscard]] std::uint64_t first_commit_beyond_limit_us() const {
+    return first_commit_beyond_limit_us_;
+  }
   // Records that the restored keys have the effect of a row. `position` is that within its batch.
   void on_outbox_row_executed(std::uint64_t batch, std::uint64_t position, bool has_failed) {
-    constexpr std::uint64_t kRowIdMask = (std::uint64_t{1} << 48) - 1;
     if (const auto found = claimed_batches_.find(batch); found != claimed_batches_.end())
       (has_failed ? found->second.failed_ids : found->second.executed_ids) +=
           "," + std::to_string(position & kRowIdMask);
@@ -106,6 +113,8 @@ class DatabaseRestorer {
   }
 
  private:
+  static constexpr std::uint64_t kRowIdMask = (std::uint64_t{1} << 48) - 1;  // of a row's position
+
   [[nodiscard]] Result<void> open_archive();
   [[nodiscard]] Result<void> find_target_commit(std::uint64_t until_us);
   // Runs PostgreSQL's recovery. If `target_commit_` is set, the replay stops there.
@@ -143,9 +152,11 @@ class DatabaseRestorer {
   // True if the WAL contains a prepared transaction. PostgreSQL may then reread earlier WAL files.
   bool must_keep_replayed_wal_ = false;
   std::optional<OutboxLimit> outbox_limit_;
+  std::uint64_t first_commit_beyond_limit_us_ = 0;
   std::map<std::uint16_t, std::bitset<1 << 16>> replayed_xids_;  // by their upper half
   struct ClaimedBatch {
     std::string database;
+    std::set<std::uint64_t> row_ids = {};
     std::string executed_ids = "0";  // with commas; no row has the id 0
     std::string failed_ids = "0";
   };
@@ -246,7 +257,11 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   while (const auto record = archive_reader_->read_record(position)) {
     position = record->next_record_lsn;
     if (record->committed_at_us > until_us) return {};
-    if (outbox_limit_ && record->start_lsn >= outbox_limit_->end_lsn) return {};
+    if (outbox_limit_ && record->committed_at_us != 0 &&
+        record->start_lsn >= outbox_limit_->end_lsn) {
+      first_commit_beyond_limit_us_ = record->committed_at_us;
+      return {};
+    }
     if (record->committed_at_us != 0) target_commit_ = *record;
     if (outbox_limit_ && record->xid != 0) {
       replayed_xids_[static_cast<std::uint16_t>(record->xid >> 16)].set(record->xid & 0xffff);
@@ -356,11 +371,10 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
   // A database that is a copy of another has rows of that one, which its node deletes.
   const std::string list_batches_sql =
       "SET lock_timeout = '10s'; DO $do$ BEGIN IF EXISTS (SELECT FROM pg_class WHERE relowner = 10 "
-      "AND relkind = 'r' AND "
-      "oid = to_regclass('information_schema.seshat_outbox')) THEN COPY (SELECT DISTINCT batch "
-      "FROM "
-      "information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT NULL AND origin = "
-      "(SELECT oid FROM pg_database WHERE datname = current_database())) TO " +
+      "AND relkind = 'r' AND oid = to_regclass('information_schema.seshat_outbox')) THEN COPY "
+      "(SELECT batch, id FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS "
+      "NOT NULL AND origin = (SELECT oid FROM pg_database WHERE datname = current_database())) "
+      "TO " +
       quote_sql(home_.path_for_subprocess("batches")) + "; END IF; END $do$";
   const std::string database_list = home_.read_file_or_empty("databases");
   for (const std::string_view line : split(database_list, "\n")) {
@@ -379,8 +393,10 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
           if (output_line.starts_with("DETAIL:")) error_detail = output_line;
         });
     const std::string batches = home_.read_file_or_empty("batches");
-    for (const std::string_view batch : split(batches, "\n"))
-      claimed_batches_[parse_uint_or_zero(batch)] = {name};
+    const std::vector<std::string_view> numbers = split(batches, "\t\n");
+    for (std::size_t i = 0; i + 1 < numbers.size(); i += 2)
+      claimed_batches_.try_emplace(parse_uint_or_zero(numbers[i]), ClaimedBatch{name})
+          .first->second.row_ids.insert(parse_uint_or_zero(numbers[i + 1]));
     if (open_result) continue;
     error_detail.insert(
         0, "the database " + shown_name + " can't be opened: " + open_result.error().text + " ");
