@@ -591,7 +591,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
       keyspace.database_being_imported() &&
       !key_scope::find_cross_shard_error(*command, args, true).empty();
   if ((keyspace.is_locked_by_import() || may_touch_imported_database) &&
-      command->has_flag(kWrite) && !command->has_flag(kScripting)) {
+      command->has_flag(kWrite) && !command->has_flag(kScripting) &&
+      !command->has_flag(kAllowedInImport)) {
     reply.raw(kImportInProgressReply);
     return true;
   }

@@ -345,7 +345,8 @@ enum CommandFlag : std::uint32_t {
   // The command's replies are RESP3 pushes: they stay in order with Pub/Sub messages, and CLIENT
   // REPLY OFF does not suppress them.
   kRepliesWithPush = 1U << 29,
-  kPublishes = 1U << 30,  // the command is PUBLISH or SPUBLISH
+  kPublishes = 1U << 30,        // the command is PUBLISH or SPUBLISH
+  kAllowedInImport = 1U << 31,  // a write that changes no key, and so also runs in a standby
 };
 
 // Which data a command accesses. This decides how the command is split over shards, like Redis'

@@ -137,8 +137,7 @@ TEST_CASE("the kind of a command says which function it has", "[commands]") {
 TEST_CASE("flags, keys and kinds of a command agree", "[commands]") {
   for (const Command* command : with_subcommands()) {
     INFO(command->name);
-    // +@read and +@write must not allow these.
-    if (command->name.starts_with("seshat.import|") || command->name.starts_with("seshat.feed|")) {
+    if (command->name.starts_with("seshat.import|")) {  // +@read and +@write must not allow it
       CHECK((command->flags & (kWrite | kReadOnly)) == 0);
       continue;
     }

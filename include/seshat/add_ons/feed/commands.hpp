@@ -53,18 +53,18 @@ inline Lookup reply_offset(const ReadCall& call, resp::Writer& reply) {
   return Lookup::kFound;
 }
 
-// Without kWrite: these change no key, so they also work in a standby, and +@write does not allow them.
 inline constexpr std::uint32_t kFlags = kAdmin | kNoScript | kNoMulti;
+inline constexpr std::uint32_t kWriteFlags = kFlags | kWrite | kAllowedInImport;
 
 // clang-format off
 inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_array<Command>({
     {.name = "seshat.feed|archived", .write = &record_archive, .feed = kFeedByHandler, .arity = 4,
-     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kWriteFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Internal: records how far the archive has come", .syntax = "until-ms has-gap",
      .find_refusal = &refuse_from_clients, .access_scope = AccessScope::kIndependentKeys,
      .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|del", .write = &turn_off, .feed = kFeedByHandler, .arity = 2,
-     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kWriteFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Turns the feed of changes off, and frees its space",
      .access_scope = AccessScope::kEverything, .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|offset", .read = &reply_offset, .arity = 2, .flags = kFlags,
@@ -73,7 +73,7 @@ inline constexpr auto kSubcommands = with_default_docs_group("server", std::to_a
      .access_scope = AccessScope::kEverything, .reply_merge_policy = ReplyMergePolicy::kSum,
      .min_cluster_version = ClusterVersion::k2_0},
     {.name = "seshat.feed|set", .write = &set_limit, .feed = kFeedByHandler, .arity = 3,
-     .flags = kFlags, .since = "2.0.0", .complexity = "O(1)",
+     .flags = kWriteFlags, .since = "2.0.0", .complexity = "O(1)",
      .summary = "Makes each shard keep its latest changes for replicas, up to a size such as 1gb",
      .syntax = "size", .access_scope = AccessScope::kEverything,
      .min_cluster_version = ClusterVersion::k2_0},
