@@ -61,6 +61,18 @@ class FeedMerge {
         starved_at_ms_ = std::min(starved_at_ms_, time_ms);
     }
   }
+  // Returns how far each shard has come.
+  [[nodiscard]] std::map<std::uint64_t, std::uint64_t> offsets() const {
+    std::map<std::uint64_t, std::uint64_t> offsets;
+    for (const auto& [id, shard] : shards_) offsets[id] = shard.reader.offset();
+    return offsets;
+  }
+  // After run(), also visits the entries up to the offsets() of another merge, if they are not
+  // excluded. That merge may have gone beyond its time for an entry that this one excludes.
+  [[nodiscard]] Result<void> run_up_to(const std::map<std::uint64_t, std::uint64_t>& offsets) {
+    for (const auto& [id, offset] : offsets) (void)take_up_to(shards_.at(id), offset);
+    return result_;
+  }
   // Returns the time up to which run() has left nothing out, or kLatestMs.
   [[nodiscard]] std::uint64_t complete_until_ms() const {
     std::uint64_t time_ms = kLatestMs;

@@ -177,6 +177,7 @@ class FeedReplay {
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged;
     if (options_.first_excluded_change && !has_met_change)
       return Error{"the archive does not lead from this backup to that change" + describe_end()};
+    planned_offsets_ = merge.offsets();
     const std::uint64_t starved_at_ms = merge.starved_at_ms();
     const bool is_at_end =
         until_ms_ == feed::kLatestMs && starved_at_ms + feed::kMaxLagMs >= index_.complete_until_ms;
@@ -236,6 +237,7 @@ class FeedReplay {
           return apply(entry, writer, sql);
         });
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged.error();
+    if (Result<void> merged = merge.run_up_to(planned_offsets_); !merged) return merged.error();
     return std::max(std::min(end_ms, merge.complete_until_ms()), info_.taken_at_ms);
   }
 
@@ -326,6 +328,7 @@ class FeedReplay {
   backup::FeedFolder folder_;
   const std::uint64_t until_ms_ = options_.restore_until_us.value_or(0) / 1000;
   feed::ArchiveIndex index_;
+  std::map<std::uint64_t, std::uint64_t> planned_offsets_;  // by shard; check_sql() relies on them
   std::vector<std::pair<std::uint64_t, std::uint64_t>>
       omitted_rows_;  // of outboxes: batch, position
   bool uses_databases_above_15_ = false;
