@@ -576,6 +576,16 @@ inline void write_with_feed(const Command& command, WriteCall& call, FeedRecorde
     (void)call.keyspace->rows().charge_memory(feed.size_bytes() - old_feed_bytes);
 }
 
+[[nodiscard]] inline bool is_refused_by_import(const Keyspace& keyspace, const Command& command,
+                                               Args args) {
+  const bool may_touch_imported_database =
+      keyspace.database_being_imported() &&
+      !key_scope::find_cross_shard_error(command, args, true).empty();
+  return (keyspace.is_locked_by_import() || may_touch_imported_database) &&
+         command.has_flag(kWrite) && !command.has_flag(kScripting) &&
+         !command.has_flag(kAllowedInImport);
+}
+
 inline bool apply_command(const CommandToApply& to_apply) {
   const Args args = to_apply.args;
   const Command* command = find(args);
@@ -587,12 +597,7 @@ inline bool apply_command(const CommandToApply& to_apply) {
     return true;
   resp::Writer reply(to_apply.reply, to_apply.protocol);
   const std::size_t reply_size_before_command = to_apply.reply.size();
-  const bool may_touch_imported_database =
-      keyspace.database_being_imported() &&
-      !key_scope::find_cross_shard_error(*command, args, true).empty();
-  if ((keyspace.is_locked_by_import() || may_touch_imported_database) &&
-      command->has_flag(kWrite) && !command->has_flag(kScripting) &&
-      !command->has_flag(kAllowedInImport)) {
+  if (is_refused_by_import(keyspace, *command, args)) {
     reply.raw(kImportInProgressReply);
     return true;
   }

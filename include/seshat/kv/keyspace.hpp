@@ -42,34 +42,12 @@
 #include "seshat/kv/feed/values.hpp"
 #include "seshat/kv/key_access_times.hpp"
 #include "seshat/kv/key_events.hpp"
+#include "seshat/kv/script_compile_tracker.hpp"
 #include "seshat/kv/values.hpp"
 #include "seshat/raft.hpp"
 #include "seshat/slots.hpp"
 
 namespace seshat {
-
-// Decides whether compiling a script counts against the work limit of a log entry. All replicas
-// must decide alike, so the decision can't depend on whether this replica has the script cached.
-// The entry's first script is free, because its compilation has a separate limit. Rerunning one of
-// the entry's last few scripts is free too, because every replica still has those scripts cached.
-class ScriptCompileTracker {
- public:
-  // Records that the log entry runs the script `script_id`. Returns whether compiling the script
-  // counts against the entry's work limit.
-  [[nodiscard]] bool record_script_run(std::uint64_t script_id) {
-    if (std::ranges::find(recent_script_ids_, script_id) != recent_script_ids_.end()) return false;
-    recent_script_ids_[compilation_count_ % recent_script_ids_.size()] = script_id;
-    return compilation_count_++ > 0;
-  }
-
-  // The work that this replica spent compiling scripts without charging it to the log entry.
-  std::uint64_t uncharged_work_units = 0;
-
- private:
-  // A ring buffer with the ids of the scripts that were compiled last.
-  std::array<std::uint64_t, 4> recent_script_ids_{};
-  std::size_t compilation_count_ = 0;
-};
 
 // The error reply to a client's write while `seshat import --follow` runs.
 inline constexpr std::string_view kImportInProgressReply =

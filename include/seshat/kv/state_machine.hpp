@@ -167,6 +167,8 @@ class KeyValueStateMachine final : public StateMachine {
                              BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_operation(const EntryContext& context);
   [[nodiscard]] Result<Outcome> apply_with_carried_reads(const EntryContext& context);
+  void attach_observers(Keyspace& keyspace);
+  void undo_side_effects(Index index);
   void append_to_event_streams(Keyspace& keyspace);
   void append_to_feed(Keyspace& keyspace);
   // Turns the exceeded limit of the last entry into kRetry, if another attempt may succeed.
@@ -423,15 +425,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (is_recording_key_move) keyspace.attach_observer(move_change_recorder_);
   if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
-  keyspace.attach_observer(ready_key_reports_);
-  keyspace.attach_observer(changed_key_reports_);
-  keyspace.attach_observer(*key_access_times_);
-  key_event_collector_.begin_log_entry(entry.index, decoded_operation_.preceding_message,
-                                       &state_.rules.event_streams);
-  keyspace.attach_observer(key_event_collector_);
-  // A move may turn the feed of a new shard on.
-  if (state_.rules.feed.id != 0 || decoded_operation_.type == OperationType::kMoveStep)
-    keyspace.attach_observer(feed_recorder_ = {});
+  attach_observers(keyspace);
   const bool is_origin_awaited = options.awaited_entries.includes(decoded_operation_.origin);
   const bool is_reply_awaited = is_origin_awaited || options.awaited_entries.includes(entry.index);
   Result<Outcome> outcome =
@@ -457,13 +451,7 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   if (is_origin_awaited) outcome->origin = decoded_operation_.origin;
   if (outcome->kind == Outcome::Kind::kLimitExceeded) {
     if (keyspace.rows().remaining_work_units() == 0) outcome->detail = Outcome::kOutOfSteps;
-    // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
-    // again.
-    key_event_collector_.drop_events_from_index(entry.index);
-    ready_key_reports_.discard_batch_report();
-    changed_key_reports_.discard_batch_report();
-    roll_back_lock_and_move_state();
-    user_change_queue_.begin_batch();
+    undo_side_effects(entry.index);
   } else {
     digest_tracker_.set_entry_changes_hash(keyspace.changes_hash());
     if (keyspace.written_bytes() > peak_entry_written_bytes_)
@@ -476,6 +464,28 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       std::min(earliest_expiry_in_batch_ms_, keyspace.earliest_new_expiry_ms());
   if (keyspace.new_expiry_count() != 0) new_expiry_count_ += keyspace.new_expiry_count();
   return outcome;
+}
+
+inline void KeyValueStateMachine::attach_observers(Keyspace& keyspace) {
+  keyspace.attach_observer(ready_key_reports_);
+  keyspace.attach_observer(changed_key_reports_);
+  keyspace.attach_observer(*key_access_times_);
+  key_event_collector_.begin_log_entry(keyspace.entry_index(), decoded_operation_.preceding_message,
+                                       &state_.rules.event_streams);
+  keyspace.attach_observer(key_event_collector_);
+  // A move may turn the feed of a new shard on.
+  if (state_.rules.feed.id != 0 || decoded_operation_.type == OperationType::kMoveStep)
+    keyspace.attach_observer(feed_recorder_ = {});
+}
+
+inline void KeyValueStateMachine::undo_side_effects(Index index) {
+  // Undo the side effects of the batch. apply_entry_batch() then applies the earlier entries
+  // again.
+  key_event_collector_.drop_events_from_index(index);
+  ready_key_reports_.discard_batch_report();
+  changed_key_reports_.discard_batch_report();
+  roll_back_lock_and_move_state();
+  user_change_queue_.begin_batch();
 }
 
 // The events do not count against the entry's limits, because they must not make it fail. An import

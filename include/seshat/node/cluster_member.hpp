@@ -21,6 +21,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <ranges>
 #include <set>
 #include <string>
 #include <string_view>
@@ -601,9 +602,7 @@ inline void ClusterMember::bootstrap_cluster(const NodeOrigin& origin) {
   const auto shard_count = static_cast<std::uint32_t>(environment_.config.cluster.shards);
   environment_.storage.set_bootstrap_config(origin, shard_count);
   membership_.set_bootstrap_members(origin.initial_members, origin.initial_member_incarnations);
-  std::vector<NodeId> voters;
-  for (const auto& [initial_member, addr] : origin.initial_members)
-    voters.push_back(initial_member);
+  const auto voters = origin.initial_members | std::views::keys | std::ranges::to<std::vector>();
   for (const auto& [group, replica] : replicas_) replica->bootstrap(voters);
   if (Result<void> open_result = adopt_shard_map(initial_shard_map(shard_count)); !open_result)
     return environment_.stop_on_fatal_error(open_result.error().text, kJoinFailedMessage);

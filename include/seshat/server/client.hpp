@@ -63,6 +63,11 @@ struct Client final : ClientSocket {
         memory_counter(total_memory_bytes) {}
 
   [[nodiscard]] std::uint64_t id() const { return connection.session().id; }
+  // Returns whether it has sent SHUTDOWN, and has all its replies.
+  [[nodiscard]] bool is_awaiting_server_exit() const {
+    return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
+           !has_unsent_output();
+  }
   // Returns whether a write to the socket is in progress, or output is waiting to be written.
   [[nodiscard]] bool has_unsent_output() const {
     return is_writing || !connection.peek_output().empty();
@@ -318,6 +323,26 @@ inline void append_clients_info(const HashMap<std::uint64_t, ClientPtr>& clients
   node_info::append_field(out, "pubsub_clients", subscriber_count);
   node_info::append_field(out, "watching_clients", watching_client_count);
   node_info::append_field(out, "total_watched_keys", watched_key_count);
+}
+
+// Frees the spare memory of `clients`, and sorts them.
+[[nodiscard]] inline std::vector<ClientPtr> in_order_of_eviction(std::vector<ClientPtr> clients) {
+  for (const ClientPtr& client : clients) client->free_spare_memory();
+  // Sort the clients by memory use, largest first. Include messages that several clients share,
+  // because disconnecting a message's last recipient frees the message.
+  std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
+    return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
+  });
+  return clients;
+}
+
+// Returns the clients with a paused request, beginning with the one that has waited longest.
+[[nodiscard]] inline std::vector<ClientPtr> paused_longest_first(std::vector<ClientPtr> clients) {
+  std::erase_if(clients, [](const ClientPtr& client) { return !client->connection.is_paused(); });
+  std::ranges::sort(clients, {}, [](const ClientPtr& client) {
+    return std::pair(client->connection.session().last_active_at_ms, client->id());
+  });
+  return clients;
 }
 
 }  // namespace seshat

@@ -30,6 +30,7 @@
 #include <functional>
 #include <memory>
 #include <optional>
+#include <ranges>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -185,16 +186,10 @@ class Clients final : public ConnectionHost, private InvalidationSender::Host {
   }
   // Returns whether all requests are answered, and all clients had time to read their replies.
   [[nodiscard]] bool are_connections_drained() const {
-    const auto is_awaiting_server_exit = [](const auto& entry) {
-      const Client& client = *entry.second;
-      const Connection& connection = client.connection;
-      return connection.session().has_sent_shutdown && connection.are_all_requests_answered() &&
-             !client.has_unsent_output();
-    };
     const auto is_idle_too_long = [this](const ClientPtr& client) {
       return exceeds_shutdown_idle_timeout(*client);
     };
-    return std::ranges::all_of(clients_, is_awaiting_server_exit) &&
+    return std::ranges::all_of(clients_ | std::views::values, &Client::is_awaiting_server_exit) &&
            std::ranges::all_of(lingering_clients_, is_idle_too_long) &&
            in_process_clients_.is_idle();
   }
@@ -839,13 +834,7 @@ inline void Clients::enforce_memory_limits(const ClientPtr& client) {
 // Disconnects the clients that use the most memory, as Redis does. Continues until a sixteenth of
 // the limit is free, so that eviction is needed less often.
 inline void Clients::evict_largest_clients() {
-  std::vector<ClientPtr> clients = connected_clients();
-  for (const ClientPtr& client : clients) client->free_spare_memory();
-  // Sort the clients by memory use, largest first. Include messages that several clients share,
-  // because disconnecting a message's last recipient frees the message.
-  std::ranges::sort(clients, std::greater(), [](const ClientPtr& client) {
-    return client->memory_counter.size_bytes() + client->connection.shared_message_bytes();
-  });
+  const std::vector<ClientPtr> clients = in_order_of_eviction(connected_clients());
   const std::uint64_t target_memory_bytes =
       client_memory_limit_bytes_ - client_memory_limit_bytes_ / 16;
   for (const ClientPtr& client : clients) {
@@ -877,9 +866,8 @@ inline void Clients::schedule_client_timeout_check() {
 inline std::size_t Clients::kill_sessions(const std::function<bool(const Session&)>& should_kill,
                                           Session& calling_session) {
   std::vector<ClientPtr> clients_to_kill = connected_clients();
-  std::erase_if(clients_to_kill, [&](const ClientPtr& client) {
-    return !should_kill(client->connection.session());
-  });
+  std::erase_if(clients_to_kill,
+                [&](const auto& c) { return !should_kill(c->connection.session()); });
   for (const ClientPtr& client : clients_to_kill) {
     if (client->id() == calling_session.id) calling_session.close_after_reply = true;
     if (client->id() != calling_session.id) close(client);
@@ -902,14 +890,7 @@ inline void Clients::on_pause_changed() {
 // has to wait is paused again.
 inline void Clients::resume_paused_clients() {
   in_process_clients_.on_pause_changed();
-  std::vector<ClientPtr> paused_clients;
-  for (const auto& [id, client] : clients_) {
-    if (client->connection.is_paused()) paused_clients.push_back(client);
-  }
-  std::ranges::sort(paused_clients, {}, [](const ClientPtr& client) {
-    return std::pair(client->connection.session().last_active_at_ms, client->id());
-  });
-  for (const ClientPtr& client : paused_clients) {
+  for (const ClientPtr& client : paused_longest_first(connected_clients())) {
     client->connection.resume_paused_requests();
     add_to_serve_queue(client);
   }

@@ -46,7 +46,8 @@ class DiskSpace {
   // not enough, because a fast disk can use up the reserved free space in that time.
   void record_bytes_written(std::uint64_t size_bytes) {
     constexpr std::uint64_t kBytesBetweenMeasurements = 4 << 20;
-    if ((bytes_written_since_measurement_ += size_bytes) < kBytesBetweenMeasurements) return;
+    const std::uint64_t written_bytes = bytes_written_since_measurement_ += size_bytes;
+    if (written_bytes < kBytesBetweenMeasurements) return;
     bytes_written_since_measurement_ = 0;
     measure_free_space();
   }

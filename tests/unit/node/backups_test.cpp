@@ -1,5 +1,6 @@
 // Backups that clients read from a node: a real store on a disk in memory. The test is the event
 // loop.
+#include "seshat/add_ons/backup/background_save.hpp"
 #include "seshat/add_ons/backup/service.hpp"
 
 #include <cstdint>

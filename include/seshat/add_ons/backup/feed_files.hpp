@@ -199,7 +199,7 @@ class FeedFolder {
   }
   // Returns the overlap, followed by the section's own bytes.
   [[nodiscard]] Result<std::string> read_section(const FeedSection& section) const {
-    const Result<std::string> frame =
+    Result<std::string> frame =
         read(section.file_number, section.file_offset, section.stored_bytes);
     if (!frame) return frame;
     std::string bytes(section.overlap_bytes + section.size_bytes, '\0');

@@ -7,6 +7,7 @@
 
 #include <unistd.h>
 
+#include "seshat/add_ons/backup/background_save.hpp"
 #include "seshat/add_ons/backup/service.hpp"
 #include "seshat/node/add_on.hpp"
 #include "seshat/node/client_store.hpp"

@@ -21,6 +21,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <deque>
+#include <format>
 #include <functional>
 #include <memory>
 #include <ostream>
@@ -479,7 +480,7 @@ class RunningClusterWriter final : public backup::RecordSink {
 
   // Checks that no database evicts the keys, unless they come from one with the same policy.
   [[nodiscard]] detail::CommandOutcome check_keeps_keys(const backup::RecordStats& record_stats) {
-    const detail::CommandOutcome info = call_without_retry({"INFO", "memory"});
+    detail::CommandOutcome info = call_without_retry({"INFO", "memory"});
     if (info.exit_code == kNotReachable) return info;
     if (info.exit_code != kDone)
       err_
@@ -493,10 +494,12 @@ class RunningClusterWriter final : public backup::RecordSink {
       if (policy == "noeviction" || (source_policy != record_stats.policy_by_database.end() &&
                                      source_policy->second == policy))
         continue;
-      return {kRefused,
-              "database " + number + " has the policy " + policy +
-                  ", so it could evict these keys. If they are a cache, run `SESHAT.BUDGET DEL " +
-                  number + "`, repeat this command, and set the budget again"};
+      return {
+          kRefused,
+          std::format(
+              "database {0} has the policy {1}, so it could evict these keys. If they are a cache, "
+              "run `SESHAT.BUDGET DEL {0}`, repeat this command, and set the budget again",
+              number, policy)};
     }
     return {kDone};
   }

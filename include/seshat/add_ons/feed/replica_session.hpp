@@ -118,8 +118,8 @@ class ReplicaSession final : public ConnectionAddOn {
         // The replica finds the end of the file only if nothing follows it.
         if (state_ == State::kCopying) state_ = State::kLoading;
       }
-      if (bytes) request.reply = *std::move(bytes);
       if (!bytes) disconnect();
+      if (bytes) request.reply = *std::move(bytes);
       requests_.finish(request);
     });
   }

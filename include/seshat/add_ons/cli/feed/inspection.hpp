@@ -209,7 +209,8 @@ inline constexpr std::string_view kArchiveRepairAdvice =
            ++change) {
         if (printed.insert(*change).second)
           out << format_iso_time_us(change->time_ms * 1000) << "/" << change->shard << "/"
-              << change->offset << "  " << change->text << std::endl;
+              << change->offset << "  " << change->text << "\n"
+              << std::flush;
       }
     }
     if (printed.size() == kMaxCount)

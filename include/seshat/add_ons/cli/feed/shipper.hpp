@@ -256,7 +256,7 @@ class FeedShipment {
     if (!all->bytes.starts_with(cursor.tail)) return other_history_error(node);
     all->bytes.erase(0, cursor.tail.size());
     while (all->bytes.size() < size_bytes && offset + all->bytes.size() < all->end_offset) {
-      const Result<Chunk> next = read_chunk(node, shard, offset + all->bytes.size());
+      Result<Chunk> next = read_chunk(node, shard, offset + all->bytes.size());
       if (!next) return next;
       if (next->id != id || next->bytes.empty())
         return Error{"the feed has changed while it was read"};
