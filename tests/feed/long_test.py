@@ -2,20 +2,26 @@
 
 import contextlib
 import itertools
+import os
 import random
+import subprocess
 import threading
+from pathlib import Path
 
 import pytest
 from backups import done, seshat
+from nodes import HOST
 from resp import Connection, plain
 from waiting import eventually
 
+from ..apps.packages import MODULES, PACKAGES, what_is_missing
 from ..fuzz.nodes.inputs import Inputs, fill
 from ..redis.random_bits import BitGenerator
 from ..redis.random_collections import CollectionGenerator, LatestGenerator
 from ..redis.random_commands import Generator
 from ..redis.random_streams import StreamGenerator
-from .conftest import NEWER_SERVERS, Standby
+from .archive_test import restored
+from .conftest import NEWER_SERVERS, Archiver, Standby, await_archive
 
 pytestmark = pytest.mark.long
 GENERATORS = [Generator, CollectionGenerator, LatestGenerator, StreamGenerator, BitGenerator]
@@ -120,3 +126,20 @@ def test_counters_stay_exact_during_kills(start_cluster, start_replica, options,
     assert replica("LLEN", "list") == replica("STRLEN", "text") == int(replica("ZSCORE", "sum", "n")) >= acknowledged[0]
     assert replica.log.read_text().count("Full resync from") == 1
     print(f"\n{replica('LLEN', 'list'):,} transactions; {replica.log.read_text().count('Successful partial')} continuations")
+
+
+def test_copies_equal_the_cluster_after_bullmq(start_cluster, start_replica, folder):
+    if why := what_is_missing(PACKAGES["bullmq"]):
+        pytest.skip(why)
+    cluster = start_cluster(1, "--applications")
+    source, node = cluster.with_feed(), cluster.running()[0]
+    replicas = [start_replica(package).follow(source) for package in NEWER_SERVERS]
+    with Archiver(folder, [node]) as archiver:
+        subprocess.run(["node", Path(__file__).with_name("jobs.cjs"), str(source.port), "5000"], check=True, timeout=300,
+                       env={**os.environ, "NODE_PATH": f"{MODULES}/node_modules"})  # fmt: skip
+        await_archive(node, lambda: None)
+    assert source("ZCARD", "bull:jobs:completed") == 500
+    for replica in replicas:
+        replica.check_equal(source)
+    with restored(folder, archiver.to, "--until", "latest") as copy:
+        done(seshat("import", f"redis://{HOST}:{copy.port}", "--verify", "--into", f"{HOST}:{source.port}"))
