@@ -1,6 +1,7 @@
 """`seshat backup --feed` archives the changes, and `seshat restore` goes back to any moment."""
 
 import contextlib
+import itertools
 import shutil
 import signal
 import time
@@ -64,6 +65,7 @@ def test_a_time_or_a_key_finds_the_moment_and_a_missing_file_is_noticed(start_cl
         keys.pipeline([("HSET", "brief", "a", 1), ("PEXPIRE", "brief", 1000), ("HSET", "brief", "b", 2), ("PERSIST", "brief")])
         moment = int(time.time() * 1000) + 50
         settle(cluster)
+        done(cluster.running()[0].seshat("backup", archiver.to, "--once", "--every", "1s"))  # the feed does not continue this one
         keys("SET", "session", "wrong")
         settle(cluster)
     for flags in ("--until", moment), ("--before", last_change(archiver.to, "--key", "session")):
@@ -96,6 +98,9 @@ def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_
         settle(cluster)
     report = done(seshat("archive", archiver.to))
     assert report.count("  from 2") == 2 and "then a gap" in report
+    hidden = next(file for file, later in itertools.pairwise(archiver.files()) if b"\nlast-file 0\n" not in later.read_bytes())
+    hidden.unlink()
+    assert "is missing" in refused(seshat("archive", archiver.to))
     assert "may lack changes" in refused(seshat("archive", archiver.to, "--key", "k1"))
     with restored(folder, archiver.to, "--until", "latest") as copy:
         assert copy("DBSIZE") == 102

@@ -7,6 +7,7 @@
 //
 //   seshat feed 1
 //   first-file 1801360012000123      the archive has no gap since the file with this number
+//   last-file 0                      after a gap in a feed: the last file before it
 //   complete-until-ms 1801360799412  all shards are archived up to this time; 0: unknown
 //   wal-end 50331744                 with that time: SQL had committed its WAL up to here
 //   history ...                      see cluster/history.hpp
@@ -60,6 +61,7 @@ struct FeedFileHeader {
   std::uint64_t complete_until_ms = 0;
   std::uint64_t wal_end = 0;
   std::string history = {};
+  std::uint64_t last_file_before_gap = 0;
   std::vector<FeedSection> sections = {};
 };
 
@@ -87,9 +89,9 @@ class FeedFileBuilder {
   }
   [[nodiscard]] std::string bytes() const {
     std::ostringstream lines;
-    lines << "seshat feed 1\nfirst-file " << header.first_file << "\ncomplete-until-ms "
-          << header.complete_until_ms << "\nwal-end " << header.wal_end << "\nhistory "
-          << header.history << "\n";
+    lines << "seshat feed 1\nfirst-file " << header.first_file << "\nlast-file "
+          << header.last_file_before_gap << "\ncomplete-until-ms " << header.complete_until_ms
+          << "\nwal-end " << header.wal_end << "\nhistory " << header.history << "\n";
     for (const FeedSection& section : header.sections)
       lines << "shard " << section.start.shard << " " << section.start.feed_id << " "
             << section.start.offset << " " << section.size_bytes << " " << section.time_ms << " "
@@ -127,6 +129,13 @@ class FeedFolder {
     }
     std::ranges::sort(numbers);
     return numbers;
+  }
+  // Returns false if it can't tell.
+  [[nodiscard]] bool lacks(std::uint64_t number) const {
+    if (!is_url(location_))
+      return ::access(location_of(number).c_str(), F_OK) != 0 && errno == ENOENT;
+    const Result<std::vector<std::string>> names = list_folder(location_of(number));
+    return names && names->empty();
   }
   // The file appears only when it is complete and durable.
   [[nodiscard]] Result<void> store(std::uint64_t number, std::string_view bytes) const {
@@ -182,7 +191,8 @@ class FeedFolder {
     FeedFileHeader header{detail::find_numeric_field("first-file", lines),
                           detail::find_numeric_field("complete-until-ms", lines),
                           detail::find_numeric_field("wal-end", lines),
-                          std::string(detail::find_field_value("history", lines))};
+                          std::string(detail::find_field_value("history", lines)),
+                          detail::find_numeric_field("last-file", lines)};
     FeedSection section{.start = {}, .file_number = number, .file_offset = end + 2};
     for (const std::string_view line : split(lines, "\n")) {
       std::istringstream in{std::string(detail::find_field_value("shard", line))};

@@ -23,6 +23,7 @@
 
 #include <chrono>
 #include <map>
+#include <ranges>
 #include <set>
 #include <thread>
 
@@ -162,6 +163,26 @@ inline Result<BackupOrigin> read_backup_origin(const std::string& location) {
   for (const auto& [shard, index, term] : (*reader)->info().shard_log_positions)
     origin.history.groups.push_back({GroupId{shard}, false, {Term{term}, Index{index}}});
   return origin;
+}
+
+// Returns the newest backup that the feed continues, if the feed reaches beyond the backup `newest`
+// in `folder`. Otherwise returns `newest`. Somebody may have made that one without --feed.
+inline Result<std::string> prefer_backup_with_feed(const std::string& folder,
+                                                   const std::string& newest) {
+  const std::string newest_name = newest.substr(newest.rfind('/') + 1);
+  const std::string suffix = read_backup_cluster_suffix(folder, newest_name).value_or("");
+  const Result<BackupOrigin> origin = read_backup_origin(newest);
+  if (!origin || origin->first_feed_file != 0) return newest;
+  const auto files = backup::FeedFolder(folder, suffix).list();
+  const auto names = files ? backup::list_folder(folder) : files.error();
+  if (!names) return names.error();
+  if (files->empty() || files->back() < parse_backup_time_us(newest_name)) return newest;
+  for (const std::string& name : *names | std::views::reverse) {
+    if (name >= newest_name || read_backup_cluster_suffix(folder, name) != suffix) continue;
+    const Result<BackupOrigin> older = read_backup_origin(backup::join_path(folder, name));
+    if (older && older->first_feed_file != 0) return backup::join_path(folder, name);
+  }
+  return newest;
 }
 
 // Deletes the archived PostgreSQL WAL segments that are older than the file `oldest_kept_backup`.
@@ -307,12 +328,8 @@ class BackupScheduler {
     file_names_in_folder_ = *std::move(file_names);
     const std::string plain_suffix = cluster_suffix_;
     choose_series();
-    const auto names_feed_file = [this] {
-      return !cluster_backup_names_.empty() &&
-             origin_of_newest(cluster_backup_names_).first_feed_file != 0;
-    };
     while (shipper_ &&
-           shipper_->follow(cluster_suffix_, node_addresses_, names_feed_file()).is_other_history) {
+           shipper_->follow(cluster_suffix_, node_addresses_, lost_feed_file()).is_other_history) {
       other_series_.insert(std::exchange(cluster_suffix_, plain_suffix));
       choose_series();
     }
@@ -345,6 +362,12 @@ class BackupScheduler {
     return detail::report_backup_result(options_, outcome, summary, out_, err_);
   }
 
+  // Returns the file from which the feed continues the newest backup, if it is lost, or else 0.
+  [[nodiscard]] std::uint64_t lost_feed_file() {
+    if (cluster_backup_names_.empty()) return 0;
+    const std::uint64_t file = origin_of_newest(cluster_backup_names_).first_feed_file;
+    return file != 0 && backup::FeedFolder(folder_, cluster_suffix_).lacks(file) ? file : 0;
+  }
   [[nodiscard]] bool is_backup_due() {
     if (!detail::has_recent_backup(cluster_backup_names_, Clock::now(), interval_)) return true;
     const ShippingStatus archive = shipper_ ? shipper_->status() : ShippingStatus{};

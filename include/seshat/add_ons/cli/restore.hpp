@@ -282,8 +282,10 @@ inline CommandOutcome restore_from_file(const std::string& location, const Optio
 inline CommandOutcome choose_and_restore_backup(const Options& options, std::ostream& err,
                                                 BackupSummary& summary) {
   for (std::optional<std::uint64_t> max_backup_start_us = options.restore_until_us;;) {
-    const Result<std::string> location =
+    Result<std::string> location =
         choose_backup_to_restore(options.positional_argument, max_backup_start_us);
+    if (location && options.restore_until_us && *location != options.positional_argument)
+      location = prefer_backup_with_feed(options.positional_argument, *location);
     if (!location) return make_refusal_outcome(location.error().text);
     summary = {};
     std::set<std::uint32_t> last_batches;

@@ -87,7 +87,8 @@ struct ArchiveIndex {
     });
     if (behind != shards.end()) {
       if (!gap.empty()) return;
-      is_gap_reported = header->first_file == number;
+      is_gap_reported =
+          header->last_file_before_gap != 0 && header->last_file_before_gap <= last_file;
       gap = is_gap_reported ? "the feed had lost changes, as `seshat backup` has reported, before "
                             : "a file with changes of shard " + std::to_string(behind->first) +
                                   " is missing before ";

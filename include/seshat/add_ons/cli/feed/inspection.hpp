@@ -142,10 +142,9 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
 }  // namespace detail
 
 inline constexpr std::string_view kArchiveRepairAdvice =
-    "Put the file back if you can. Otherwise later times need a newer backup: `seshat backup "
-    "--once "
-    "--every 1s DIR` makes one now. This check passes again when the backups from before are "
-    "deleted";
+    "Put the file back if you can. Otherwise later times need a newer backup: run `seshat backup "
+    "--once --every 1s DIR`, and the command with --feed follows with one of its own within a "
+    "minute. This check passes again when the backups from before are deleted";
 
 // Reads all archived changes that follow a backup in `backup_folder`. The text is empty if no
 // backup was made with --feed.
@@ -160,10 +159,16 @@ inline constexpr std::string_view kArchiveRepairAdvice =
     std::optional<std::uint64_t> last_checked_file;
     const auto newest = detail::read_backup_origin(locations.back());
     for (const std::string& location : locations) {
-      if (!files->empty() && last_checked_file >= files->back()) break;
       const Result<detail::BackupOrigin> origin = detail::read_backup_origin(location);
       if (!origin && !files->empty()) report.problems.push_back(origin.error().text);
-      if (!origin || origin->first_feed_file <= last_checked_file.value_or(0)) continue;
+      if (!origin || origin->first_feed_file == 0) continue;
+      if (origin->first_feed_file <= last_checked_file) {
+        if (!std::ranges::binary_search(*files, origin->first_feed_file))
+          report.problems.push_back(location + " needs " +
+                                    folder.location_of(origin->first_feed_file) +
+                                    ", which is missing");
+        continue;
+      }
       if (!last_checked_file)
         report.restorable_ranges_text += "keys of cluster " + suffix.substr(1) + ":\n";
       const Result<std::uint64_t> last_file = detail::check_feed_after(

@@ -163,11 +163,13 @@ class FeedReplay {
   [[nodiscard]] Result<void> plan() {
     if (Result<void> indexed = build_index(); !indexed) return indexed;
     bool has_met_change = false;
+    bool is_change_from_sql = false;
     feed::FeedMerge merge(
         index_,
         [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
           const bool is_it = is_excluded_change(shard, offset) && entry.time_ms == until_ms_;
           has_met_change = has_met_change || is_it;
+          if (is_it) is_change_from_sql = !entry.note("outbox").empty();
           return is_it;
         },
         [this](const feed::Entry& entry) {
@@ -186,6 +188,10 @@ class FeedReplay {
           "the archive lacks changes of a shard from " + format_iso_time_us(starved_at_ms * 1000) +
           " on. Name an earlier time, or use a newer backup; --force restores what is there"};
     if (options_.omits_sql || options_.sql_config.archive_dir.empty()) return {};
+    if (is_change_from_sql)
+      return Error{
+          "at_commit has made that change, and would repeat it after the restore. Name a time "
+          "before its SQL transaction with --until, or add --without-sql"};
     return merge.visit_rest([this](const feed::Entry& entry) {
       for_each_outbox_row(entry, [this](std::uint64_t batch, std::uint64_t position, bool) {
         omitted_rows_.emplace_back(batch, position);

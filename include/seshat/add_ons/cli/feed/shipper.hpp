@@ -54,13 +54,17 @@ class FeedShipment {
   [[nodiscard]] const std::string& cluster_suffix() const { return cluster_suffix_; }
   [[nodiscard]] const ShippingStatus& status() const { return status_; }
 
-  // Stores what is new. Returns whether more is waiting. `must_have_files` says that a backup names one.
-  [[nodiscard]] Result<bool> ship(const std::vector<HostPort>& addresses, bool must_have_files) {
+  // Stores what is new. Returns whether more is waiting. `lost_file` is 0, or one that a backup needs.
+  [[nodiscard]] Result<bool> ship(const std::vector<HostPort>& addresses, std::uint64_t lost_file) {
     for (const HostPort& address : addresses) {
       if (std::ranges::count(nodes_, address, &Node::address) == 0) nodes_.push_back({address});
     }
     if (!has_resumed_) {
-      if (Result<void> resumed = resume(must_have_files); !resumed) return resumed.error();
+      if (Result<void> resumed = resume(); !resumed) return resumed.error();
+    }
+    if (lost_file > last_lost_file_) {
+      last_lost_file_ = lost_file;
+      begin_again(folder_.location_of(lost_file) + " is lost");
     }
     Round round{.cursors = cursors_};
     if (Result<void> read = read_all_shards(round); !read) return read.error();
@@ -68,7 +72,7 @@ class FeedShipment {
       // Another program may have archived those changes.
       const Result<std::vector<std::uint64_t>> files = folder_.list();
       has_resumed_ = !files || files->empty() || files->back() <= last_number_;
-      if (has_resumed_) begin_again(round.gap);
+      if (has_resumed_) begin_again(round.gap, last_stored_file_);
       return true;
     }
     if (round.news.has_changes || status_.last_file == 0 ||
@@ -145,7 +149,9 @@ class FeedShipment {
     std::string bytes;
   };
 
-  void begin_again(const std::string& reason) {
+  // `last_file` is 0 if files are lost, and not only changes of a feed.
+  void begin_again(const std::string& reason, std::uint64_t last_file = 0) {
+    last_file_before_gap_ = last_file;
     last_problem_.clear();
     report("the archive has a gap, because " + reason +
            ". Later times can be restored only from the next backup");
@@ -153,10 +159,9 @@ class FeedShipment {
     cursors_.clear();
   }
   // Finds the end of the archive.
-  [[nodiscard]] Result<void> resume(bool must_have_files) {
+  [[nodiscard]] Result<void> resume() {
     const Result<std::vector<std::uint64_t>> files = folder_.list();
     if (!files) return files.error();
-    if (files->empty() && must_have_files) begin_again(folder_.location() + " has lost its files");
     if (!files->empty()) {
       last_number_ = files->back();
       if (Result<void> downloaded = folder_.download({&last_number_, 1}); !downloaded)
@@ -180,6 +185,7 @@ class FeedShipment {
       (void)cursor.advance(std::string_view(*bytes).substr(section.overlap_bytes), news);
     }
     first_file_ = header->first_file;
+    last_stored_file_ = file;
     history_ = HistorySummary::parse(header->history);
     return {};
   }
@@ -379,7 +385,7 @@ class FeedShipment {
     if (time_ms < now_ms + kMaxSkewMs || std::exchange(has_reported_skew_, true)) return;
     report("the clock of shard " + std::to_string(shard) + " is " +
            std::to_string((time_ms - now_ms) / 1000) +
-           " s ahead of this machine's. Add that to the time of --until, or use --before");
+           " s ahead of this machine's. Add that to the time of --until");
   }
 
   [[nodiscard]] Result<void> store(Round& round) {
@@ -394,13 +400,14 @@ class FeedShipment {
         return added;
     }
     last_number_ = std::max(last_number_ + 1, wall_clock_us());
+    if (cursors_.empty()) round.file.header.last_file_before_gap = last_file_before_gap_;
     round.file.header.first_file = cursors_.empty() ? last_number_ : first_file_;
     if (Result<void> stored = folder_.store(last_number_, round.file.bytes()); !stored)
       return stored;
     cursors_ = round.cursors;
     history_ = HistorySummary::parse(round.file.header.history);
     status_.first_file = first_file_ = round.file.header.first_file;
-    status_.last_file = last_number_;
+    status_.last_file = last_stored_file_ = last_number_;
     idle_file_at_ = detail::deadline_after_ms(kIdleFileIntervalMs);
     const std::uint64_t until_ms = round.file.header.complete_until_ms;
     if (until_ms == 0 && !has_unreported_gap_) return {};
@@ -423,6 +430,9 @@ class FeedShipment {
   HistorySummary history_;
   std::uint64_t first_file_ = 0;
   std::uint64_t last_number_ = 0;  // also of a file whose upload has failed
+  std::uint64_t last_stored_file_ = 0;
+  std::uint64_t last_file_before_gap_ = 0;
+  std::uint64_t last_lost_file_ = 0;
   ShippingStatus status_;
   bool has_seen_other_history_ = false;
   bool has_unreported_gap_ = false;
@@ -447,11 +457,11 @@ class FeedShipper {
   // Ships the cluster with this suffix from now on. Waits a few seconds for its first file.
   [[nodiscard]] ShippingStatus follow(const std::string& cluster_suffix,
                                       const std::vector<HostPort>& addresses,
-                                      bool must_have_files) {
+                                      std::uint64_t lost_file) {
     change([&] {
       if (std::exchange(cluster_suffix_, cluster_suffix) != cluster_suffix) status_ = {};
       addresses_ = addresses;
-      must_have_files_ = must_have_files;
+      lost_file_ = lost_file;
     });
     std::unique_lock lock(mutex_);
     changed_.wait_for(lock, std::chrono::seconds(10),
@@ -481,10 +491,10 @@ class FeedShipper {
       if (!shipment || shipment->cluster_suffix() != cluster_suffix_)
         shipment.emplace(options_, cluster_suffix_, err_);
       const std::vector<HostPort> addresses = addresses_;
-      const bool must_have_files = must_have_files_;
+      const std::uint64_t lost_file = lost_file_;
       const auto next_round_at = detail::SteadyClock::now() + interval;
       lock.unlock();
-      const Result<bool> has_backlog = shipment->ship(addresses, must_have_files);
+      const Result<bool> has_backlog = shipment->ship(addresses, lost_file);
       if (!has_backlog) {
         shipment->report(has_backlog.error().text);
         shipment->report_if_not_begun();
@@ -503,7 +513,7 @@ class FeedShipper {
   std::condition_variable changed_;
   std::string cluster_suffix_;
   std::vector<HostPort> addresses_;
-  bool must_have_files_ = false;
+  std::uint64_t lost_file_ = 0;
   ShippingStatus status_;
   bool is_stopping_ = false;
   std::thread thread_{[this] { run(); }};

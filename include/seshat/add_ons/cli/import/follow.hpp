@@ -459,6 +459,11 @@ class ContinuousImport {
       return {kInProgress, describe_write(args) + " uses another database"};
     if (!should_import_database(origin.database) && access_scope != AccessScope::kEverything)
       return {kDone};
+    // A flush begins a batch, so that `seshat restore --before` keeps the writes up to it.
+    if (origin.transaction_offset == 0 && to_lower(args[0]).starts_with("flush")) {
+      if (Result<void> flushed = target_.flush(origin.master_index, &position); !flushed)
+        return to_outcome(flushed);
+    }
     if (action.kind == Kind::kWrite) {
       const Result<void> queued = target_.queue_command(*action.command, action.words, origin);
       return queued ? CommandOutcome{kDone}
