@@ -83,7 +83,7 @@ TEST_CASE("the feed has nothing of a write that changes nothing, fails or is und
   CHECK(node.feed_of("MULTI\r\nSET a 1\r\nSETRANGE b 65530 0123456789\r\nEXEC").empty());
 }
 
-TEST_CASE("a copy is told of an expired key before a write meets it", "[feed]") {
+TEST_CASE("the feed deletes an expired key before a write to that key", "[feed]") {
   Node node;
   node.db.time_ms = 5000;
   node.feed_of("RPUSH l a\r\nPEXPIRE l 10\r\nHSET h a 1 b 2\r\nHPEXPIRE h 10 FIELDS 1 a");

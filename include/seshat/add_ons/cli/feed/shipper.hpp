@@ -7,8 +7,8 @@
 // those bytes, the archive has a gap. It then begins again at the end of the feeds, and the
 // BackupScheduler makes a new backup. It asks for bytes, so a stalled bucket can't hold a node back.
 //
-// Memory:  about 100 MB, or a few times the size of the largest write.
-// Threads: it has its own. Any one other thread may call the public functions.
+// Memory:  a round reads about 32 MB of all feeds together, or more for one large write.
+// Threads: FeedShipper starts its own thread. One other thread may call its public functions.
 #ifndef SESHAT_ADD_ONS_CLI_FEED_SHIPPER_HPP
 #define SESHAT_ADD_ONS_CLI_FEED_SHIPPER_HPP
 
