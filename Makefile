@@ -451,14 +451,14 @@ install-program: $(DAEMON)
 	@$(INSTALL) program $(B)
 
 deb: ## build a Debian package for this system in build/deb; VARIANT=release builds faster
-	@$(install_libraries)
+	@scripts/deps.sh --build-only --with-packaging
 	@rm -rf build/deb
 	@$(MAKE) install-program PREFIX=/usr DESTDIR=build/deb/root ZSH_DIR=share/zsh/vendor-completions \
 	  $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@scripts/package-deb build/deb/root $(VERSION) build/deb
 
 archive: ## build an archive that runs on any Linux in build/archive; VARIANT=release builds faster
-	@$(install_libraries)
+	@scripts/deps.sh --build-only --with-packaging
 	@rm -rf build/archive
 	@$(MAKE) install-program PREFIX=/usr/local DESTDIR=build/archive/root $(if $(filter file,$(origin VARIANT)),VARIANT=optimized)
 	@CXX='$(CXX)' LUA_SRC='$(LUA_SRC)' $(PYTHON) -B scripts/package-archive build/archive/root/usr/local $(VERSION) build/archive

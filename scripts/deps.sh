@@ -4,7 +4,8 @@ set -euo pipefail
 
 usage() {
   cat <<'END'
-usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [--with-node] [--with-apps] [--dry-run]
+usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [--with-node] [--with-apps]
+                       [--with-packaging] [--dry-run]
 
   --build-only  only what `make` needs: a compiler, asio, RocksDB, zstd, gRPC and toml++; where they are
                 packaged, also libmicrohttpd, jemalloc and Lua 5.1, which are optional
@@ -14,6 +15,7 @@ usage: scripts/deps.sh [--build-only | --run | --test | --check] [--with-sql] [-
   --with-sql    also PostgreSQL, for sql.enabled; --check includes it
   --with-node   also Node.js and npm, for the tests of JavaScript clients and of the page; npm is large
   --with-apps   also PHP, Ruby and applications that use Redis, for `make apps-test`; these are many
+  --with-packaging  also the tools of `make deb` and `make archive`; --check includes them
   --dry-run     only print what is missing; exit 1 if anything is
 
 On Debian and Ubuntu, apt-get installs missing packages, with sudo unless run by root. On other systems, this
@@ -31,11 +33,12 @@ build_packages=(make=make g++=g++ pkg-config=pkg-config libasio-dev librocksdb-d
 run_packages=(redis-tools=redis-cli python3=python3)
 test_packages=(catch2 python3-pytest python3-pytest-xdist)
 check_packages=(redis-tools=redis-benchmark python3 python3-redis python3-yaml python3-psycopg2 clang-22=clang++-22
-  clang-format-22=clang-format-22 clang-tidy-22=clang-tidy-22 patchelf=patchelf openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
-  curl=curl dpkg-dev=dpkg-shlibdeps procps=pgrep groff-base=groff rclone=rclone
+  clang-format-22=clang-format-22 clang-tidy-22=clang-tidy-22 openssl=openssl iproute2=ip mount=mount e2fsprogs=mkfs.ext4 xz-utils=xz
+  curl=curl procps=pgrep groff-base=groff rclone=rclone
   valgrind=valgrind strace=strace libhiredis-dev cmake=cmake prometheus=prometheus
   prometheus-redis-exporter=prometheus-redis-exporter)
 sql_packages=(postgresql)
+packaging_packages=(binutils=strip dpkg-dev=dpkg-shlibdeps patchelf=patchelf python3=python3)
 node_packages=(nodejs=node npm=npm)
 # Debian's packages in tests/apps/packages.txt, without their versions
 apps_packages() {
@@ -45,7 +48,7 @@ apps_packages() {
 
 # Each level includes the ones before it.
 build=0 run=1 test=2 check=3
-level=$check with_sql=no with_node=no with_apps=no dry_run=no
+level=$check with_sql=no with_node=no with_apps=no with_packaging=no dry_run=no
 for arg in "$@"; do
   case $arg in
     --build-only) level=$build ;;
@@ -55,6 +58,7 @@ for arg in "$@"; do
     --with-sql) with_sql=yes ;;
     --with-node) with_node=yes ;;
     --with-apps) with_node=yes with_apps=yes ;;
+    --with-packaging) with_packaging=yes ;;
     --dry-run) dry_run=yes ;;
     -h | --help) usage; exit 0 ;;
     *) echo "scripts/deps.sh: unknown option $arg" >&2; usage >&2; exit 2 ;;
@@ -64,7 +68,8 @@ done
 wanted=("${build_packages[@]}")
 if [ $level -ge $run ]; then wanted+=("${run_packages[@]}"); fi
 if [ $level -ge $test ]; then wanted+=("${test_packages[@]}"); fi
-if [ $level -ge $check ]; then wanted+=("${check_packages[@]}"); with_sql=yes; fi
+if [ $level -ge $check ]; then wanted+=("${check_packages[@]}"); with_sql=yes with_packaging=yes; fi
+if [ $with_packaging = yes ]; then wanted+=("${packaging_packages[@]}"); fi
 # 15 or newer, however it was installed
 have_postgres() {
   local program
@@ -106,11 +111,13 @@ install_debian_packages() {
   as_root+=(env DEBIAN_FRONTEND=noninteractive)
   # This may fail because of an unrelated package source. The installation shows what is really missing.
   "${as_root[@]}" apt-get update || echo "apt-get update failed; continuing with the existing package lists" >&2
-  # Some releases lack these.
   local package packages=()
   for package in "$@"; do
-    case $package in $fuzzer_package | clang*-22) apt-cache show "$package" >/dev/null 2>&1 || continue ;; esac
-    packages+=("$package")
+    if [[ $package == *clang*-22* ]] && ! apt-cache show "$package" >/dev/null 2>&1; then
+      echo "this release has no package $package. \`make lint\` and \`make fuzz\` need clang 22: see https://apt.llvm.org" >&2
+    else
+      packages+=("$package")
+    fi
   done
   set -- "${packages[@]}"
   local install=("${as_root[@]}" apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends)
