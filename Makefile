@@ -171,8 +171,8 @@ NANOPB_CFLAGS ?= $(addprefix -isystem ,$(wildcard /usr/include/nanopb /usr/local
 NANOPB_LIBS   ?= -lprotobuf-nanopb
 NANOPB        ?= $(shell command -v nanopb_generator.py || command -v nanopb_generator || true)
 
-# Debian's Abseil, which gRPC includes, triggers a #warning in the standard library.
-WARNINGS   := -Wall -Wextra -Wpedantic -Wno-cpp
+# Debian's Abseil, which gRPC includes, includes <ciso646>. That header has nothing but a #warning, so skip it.
+WARNINGS   := -Wall -Wextra -Wpedantic -D_GLIBCXX_CISO646
 DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED \
                 $(if $(filter yes,$(HTTP)),-DSESHAT_WITH_HTTP) $(if $(filter yes,$(LUA)),-DSESHAT_WITH_LUA)
 INCLUDES    = -Iinclude -I$(GEN) $(patsubst -I%,-isystem %,$(PKG_CFLAGS) $(HTTP_CFLAGS) $(LUA_CFLAGS)) \
