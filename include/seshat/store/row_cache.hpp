@@ -189,6 +189,7 @@ class RowCache {
   // only one in eight of these rows at random, so that rarely read rows do not crowd out the
   // others. A frequently read row still gets in soon.
   [[nodiscard]] bool should_cache_nonblocking_read() const {
+    // NOLINTNEXTLINE(bugprone-random-generator-seed): the choice need not be secret
     thread_local std::minstd_rand random;
     return !has_evicted_rows_.load(std::memory_order_relaxed) || random() % 8 == 0;
   }

@@ -165,6 +165,7 @@ inline int precision_for_radius(double radius_m, double latitude) {
   constexpr double kHalfEquatorMeters = 20037726.37;
   if (radius_m == 0) return kMaxBitsPerCoordinate;
   int precision = -1;
+  // NOLINTNEXTLINE(bugprone-float-loop-counter): doubling is exact
   for (; radius_m < kHalfEquatorMeters; radius_m *= 2) ++precision;
   // Use a coarser grid near the poles, where cells are narrower.
   if (std::abs(latitude) > 66) --precision;

@@ -69,6 +69,7 @@ namespace detail {
       bin_dir.find('\'') != std::string::npos) {
     return std::nullopt;
   }
+  // NOLINTNEXTLINE(bugprone-command-processor): the folder is quoted, and has no quote
   FILE* version_pipe = ::popen(("'" + bin_dir + "/postgres' --version 2>/dev/null").c_str(), "r");
   if (version_pipe == nullptr) return std::nullopt;
   std::array<char, 256> version_output{};
