@@ -161,6 +161,8 @@ def test_a_script_that_writes_by_chance_has_that_chance(client):
         client("EVAL", "if math.random() < 0.05 then redis.call('INCR', KEYS[1]) end", 1, "sampled")
     assert 50 < int(client("GET", "sampled")) < 160
     assert len(set(client.pipeline([("EVAL", "return math.random(1000000000)", 0)] * 50))) >= 49
+    slow_read = "if math.random() < 0.3 then for i = 1, 500000 do end return 1 end return 0"
+    assert 48 < sum(client("EVAL", slow_read, 0) for _ in range(300)) < 135
 
 
 def test_a_client_that_closes_without_reading_has_all_of_a_mixed_pipeline_run(start_cluster, connect):

@@ -131,6 +131,8 @@ class ReadRequest : public Request {
         read_executor_(read_executor),
         random_seed_(read_executor.take_random_seed()) {}
 
+  // Call it before begin(), if this read repeats an earlier run.
+  void use_random_seed(std::uint64_t seed) { random_seed_ = seed; }
   // Starts the read, or lets it wait for its turn.
   void begin() {
     wait_reason_ = WaitReason::kTurn;
@@ -339,7 +341,7 @@ class ReadRequest : public Request {
 
   ReadExecutor& read_executor_;
   std::vector<std::string> retry_args_;  // arguments for the next attempt of a blocking read
-  const std::uint64_t random_seed_;
+  std::uint64_t random_seed_;
   std::uint64_t deferred_time_ms_ = 0;     // see run_or_take_view()
   std::shared_ptr<const ShardView> view_;  // set for a deferred read that has not run at its pause
   // InFlightRequests::leader_served_read_count(), as this read has last seen it.

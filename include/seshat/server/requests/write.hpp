@@ -302,6 +302,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     }
     attempt.route = route;
     attempt.acl_rules = operation.permissions;
+    if (operation.random_seed != 0) attempt.use_random_seed(operation.random_seed);
     attempt.access = Access::kRead;
     attempt.allows_deferral = allows_deferral;
     attempt.publishes_on_apply = publishes_on_apply;  // it may continue as a write
