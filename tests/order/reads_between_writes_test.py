@@ -98,6 +98,14 @@ def test_reads_that_wait_for_their_clients_keep_few_old_rows(start_cluster, conn
     assert peak_mb(node.process.pid) < 256
 
 
+def test_a_read_that_waits_for_its_client_is_a_use_of_its_key(start_cluster, connect):
+    client, keys = warm_up(connect(start_cluster(1).leader())), [f"key{number}" for number in range(50)]
+    client.pipeline([("SET", "large", LARGE_VALUE), *[("SET", key, 1) for key in keys]])
+    wait_until(lambda: client("OBJECT", "IDLETIME", keys[-1]) >= 4, "the keys are idle")
+    client.pipeline([command for key in ["large"] * 40 + keys for command in (("SET", "other", 1), ("GET", key))] + [("SET", "other", 1)])
+    assert max(client("OBJECT", "IDLETIME", key) for key in keys) < 4
+
+
 def test_a_large_reply_shows_the_moment_between_its_writes_to_a_client_that_reads_late(start_cluster, connect):
     node = start_cluster(1).leader()
     client, observer = warm_up(connect(node)), connect(node)

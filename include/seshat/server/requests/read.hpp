@@ -99,6 +99,11 @@ class ReadExecutor {
       requests_.track_script_keys(tracking_epoch_at_submit, call_report);
     return lookup;
   }
+  // Updates the access times of the keys of a read that is not tried from memory.
+  void record_accesses(const Command& command, const Route& route, Args args) {
+    const std::unique_lock lock = lock_shard(route.group);
+    touch_keys(command, route, args);
+  }
   // Returns true if all `keys` are certainly absent, and false if any of them may exist.
   [[nodiscard]] bool are_keys_absent(const Route& route, const std::vector<std::string>& keys);
   // Returns the seed for all attempts of one read, so that they look like one run.
@@ -112,6 +117,11 @@ class ReadExecutor {
  private:
   // Points the members below at `group`, and keeps its state from changing.
   [[nodiscard]] std::unique_lock<std::mutex> lock_shard(GroupId group);
+  // Call it after lock_shard(). It skips scripts, because each command in a script does this itself.
+  void touch_keys(const Command& command, const Route& route, Args args) const {
+    if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
+      record_key_accesses(shard_.key_access_times, command, args, route.database);
+  }
 
   InFlightRequests& requests_;
   ReadScratch scratch_;
@@ -454,10 +464,7 @@ inline Lookup ReadExecutor::try_read_from_memory(const Command& command, const R
                                 route.routing_epoch, ignore_locks_after_index) !=
           ShardAccessState::AccessDecision::kAllowed)
     return Lookup::kLockedOrMoved;
-  // Update the access times of the keys. Skip scripts, because each command in a script does this
-  // itself.
-  if (!command.has_flag(kScripting) && (!requests_.session.no_touch || command.name == "touch"))
-    record_key_accesses(shard_.key_access_times, command, args, route.database);
+  touch_keys(command, route, args);
   const std::size_t reply_size_before_command = reply.size();
   constexpr std::size_t kMaxReadBytes = read_detail::kMaxEventLoopReadBytes;
   const BudgetedMap budgeted_rows(*shard_.rows, kMaxReadBytes);
@@ -599,6 +606,9 @@ inline void ReadRequest::run_or_take_view(std::uint64_t time_ms, bool may_run_no
   if (requests.is_disconnected) return requests.finish(*this);
   deferred_time_ms_ = std::max<std::uint64_t>(time_ms, 1);
   if (may_run_now && try_read_from_memory() == Lookup::kFound) return finish_or_block();
+  if (!may_run_now)
+    read_executor_.record_accesses(*command, route,
+                                   std::vector<std::string_view>(args.begin(), args.end()));
   reply.clear();
   wait_reason_ = WaitReason::kTurn;
   view_ = requests.host.store().hold_view(route.group, route.database);
