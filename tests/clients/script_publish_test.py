@@ -5,7 +5,7 @@ from nodes import ask
 from resp import Connection, plain
 from waiting import eventually
 
-from .three_ports import started
+from .three_ports import leader_first, started
 
 NAMED = "return redis.call(ARGV[1], ARGV[2], 'x')"
 COMPUTED = "return redis.call('PUBLISH', 'user:' .. ARGV[1], 'x')"
@@ -38,8 +38,19 @@ def counts(nodes, script, *arguments):
 
 
 def test_a_subscriber_of_a_cluster_port_counts_as_soon_as_it_is_confirmed(nodes):
+    check_fresh_subscribers([node.cluster_port for node in nodes], [node.port for node in nodes])
+
+
+def test_so_does_a_subscriber_of_a_cluster_with_default_settings():
+    with started(3) as running:
+        leader, *followers = leader_first(running)
+        check_fresh_subscribers([node.port for node in followers], [leader.port])
+
+
+def check_fresh_subscribers(subscriber_ports, publisher_ports):
     for i in range(100):
-        subscriber, publisher = Connection(nodes[i % 3].cluster_port), Connection(nodes[(i + 1) % 3].port)
+        subscriber = Connection(subscriber_ports[i % len(subscriber_ports)])
+        publisher = Connection(publisher_ports[(i + 1) % len(publisher_ports)])
         subscriber.call("SUBSCRIBE", f"fresh:{i}")
         assert publisher.call("EVAL", NAMED, 0, "PUBLISH", f"fresh:{i}") == (":", 1)
         subscriber.call("UNSUBSCRIBE")
@@ -74,6 +85,22 @@ def test_the_count_is_not_zero_if_patterns_or_arguments_are_too_many(nodes, subs
     assert counts(nodes, "return redis.call('PUBLISH', ARGV[#ARGV], 'x')", *range(500), "last") == {1}
     subscribe(nodes[1], "PSUBSCRIBE", "z*", *(f"pattern:{i}:*" for i in range(200)))
     assert counts(nodes, NAMED, "PUBLISH", "zebra") == {1}
+
+
+def test_slow_patterns_of_other_clients_stop_no_script(nodes, subscribe):
+    subscribe(nodes[0], "PSUBSCRIBE", *(f"*{'a' * 40}{i}" for i in range(7)))
+    assert counts(nodes[:1], "for i = 1, 10000 do redis.call('PUBLISH', ARGV[1], 'x') end return 7", "a" * 200) == {7}
+
+
+def test_a_subscriber_who_came_while_the_table_was_full_counts_afterwards(nodes, subscribe):
+    crowd = Connection(nodes[0].port)
+    for first in range(0, 33_000, 1000):
+        crowd.send("SUBSCRIBE", *(f"{i:0200}" for i in range(first, first + 1000)))
+        assert [crowd.read() for _ in range(1000)]
+    subscribe(nodes[0], "SUBSCRIBE", late := "z" * 200)
+    crowd.close()
+    assert eventually(lambda: counts(nodes, COMPUTED, 1) == {0})
+    assert counts(nodes, NAMED, "PUBLISH", late) == {1}
 
 
 def test_all_replicas_store_the_same_count_also_in_a_transaction_over_shards(nodes, subscribe):

@@ -73,7 +73,7 @@ Coverage for_each_count(std::string_view list, Visit visit) {
 }
 
 // Returns the number of clients that get a message to `channel`. The result is at least 1 if the
-// list does not cover the channel. `arguments` are the script's. `glob` counts the work.
+// list does not cover the channel, or if `glob` reaches its limit. `arguments` are the script's.
 [[nodiscard]] inline std::uint64_t count_receivers(std::string_view list, SubscriptionKind kind,
                                                    std::string_view channel,
                                                    std::span<const std::string_view> arguments,
@@ -91,7 +91,7 @@ Coverage for_each_count(std::string_view list, Visit visit) {
       coverage == Coverage::kAllChannels ||
       (coverage == Coverage::kArguments && channel.size() <= kMaxArgumentBytes &&
        std::ranges::count(arguments, channel) != 0);
-  return is_covered ? total : std::max<std::uint64_t>(total, 1);
+  return is_covered && !glob.is_over_step_limit() ? total : std::max<std::uint64_t>(total, 1);
 }
 
 }  // namespace subscriber_list

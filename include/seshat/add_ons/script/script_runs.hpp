@@ -448,7 +448,8 @@ class LogEntryScriptHost final : public BudgetedScriptHost<Batch> {
     keyspace.publish(is_sharded, args[1], args[2]);
     const std::string_view subscribers = script_invocation_.subscribers;
     if (subscribers.empty()) return reply.integer(0);
-    GlobMatcher glob(keyspace.rows().remaining_work_units());
+    constexpr std::uint64_t kMaxMatchSteps = 2048;  // the script pays for other clients' patterns
+    GlobMatcher glob(kMaxMatchSteps);
     reply.integer(subscriber_list::count_receivers(
         subscribers, is_sharded ? SubscriptionKind::kShardChannel : SubscriptionKind::kChannel,
         args[1], script_invocation_.args.subspan(kFirstKeyPosition), glob));

@@ -14,7 +14,7 @@
 //
 // Guarantees: A node that has ever had subscribers sends a new version each second, so a peer
 //             notices a lost message. A late peer is not awaited again until it answers.
-// Bounds:     A node's counts take at most kMaxTableBytes. Further names are not counted by peers.
+// Bounds:     A node's counts take at most kMaxTableBytes. Further names wait for room.
 // Threads:    the loop.
 #ifndef SESHAT_CLUSTER_PUBSUB_SUBSCRIBER_COUNTS_HPP
 #define SESHAT_CLUSTER_PUBSUB_SUBSCRIBER_COUNTS_HPP
@@ -61,8 +61,11 @@ class SubscriberCountExchange {
   // ---- The subscribers of this node
   void set_local_count(SubscriptionKind kind, std::string_view name, std::uint64_t count) {
     const std::string key = subscriber_list::key_of(kind, name);
-    if (local_table_.try_set(key, count))
-      subscriber_list::append_count(unsent_changes_, key, count);
+    waiting_counts_.erase(key);
+    if (!try_share(key, count) && count != 0) waiting_counts_[key] = count;
+    for (auto next = waiting_counts_.begin();
+         next != waiting_counts_.end() && try_share(next->first, next->second);)
+      next = waiting_counts_.erase(next);
   }
   // Sends what has changed since the last call. Call it in each iteration of the loop.
   void send_changes() {
@@ -112,7 +115,7 @@ class SubscriberCountExchange {
   // Returns the list for the entry of a script with these `arguments`. It is empty if nobody listens.
   [[nodiscard]] std::string list_for_script(std::span<const std::string_view> arguments) const {
     std::size_t total_bytes = 0;
-    bool is_any_table_full = false;
+    bool is_any_table_full = !waiting_counts_.empty();
     for_each_table([&](const Table& table) {
       total_bytes += table.size_bytes;
       is_any_table_full =
@@ -216,6 +219,11 @@ class SubscriberCountExchange {
     std::function<void()> done;
   };
 
+  [[nodiscard]] bool try_share(std::string_view key, std::uint64_t count) {
+    if (!local_table_.try_set(key, count)) return false;
+    subscriber_list::append_count(unsent_changes_, key, count);
+    return true;
+  }
   template <class Visit>
   void for_each_table(Visit visit) const {
     visit(local_table_);
@@ -303,6 +311,8 @@ class SubscriberCountExchange {
   const Clock& clock_;
   PubSubHost& host_;
   Table local_table_;
+  // What does not fit into `local_table_`. The clients' memory limit bounds their subscriptions.
+  std::map<std::string, std::uint64_t> waiting_counts_;
   std::string unsent_changes_;
   std::uint64_t sent_at_ms_ = 0;
   std::map<NodeId, Peer> peers_;

@@ -152,9 +152,8 @@ class RequestExecutor {
           return requests_.reply_error(requests_.refusal_text(
               {requests_.routing.shard_of(0, slot), slot}, Refusal::kNotLeader));
         }
-        // Forwarding clients count the subscribers of all nodes, also those of the cluster port.
-        if (command.has_flag(kRepliesWithPush) &&
-            (session.wants_forwarding || session.port.kind == ClientPort::Kind::kCluster))
+        // Scripts and forwarding clients count the subscribers of all nodes.
+        if (command.has_flag(kRepliesWithPush))
           return run_subscription_change(requests_, command, args);
         break;
       case CommandKind::kContainer:
