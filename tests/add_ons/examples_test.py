@@ -7,6 +7,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from backups import done, seshat
 from nodes import HOST, SESHAT, Node, ask, await_writer, founders
 from resp import Connection, plain
 from waiting import eventually
@@ -90,6 +91,22 @@ def test_a_command_a_setting_and_a_metric(start):
     for node in nodes:
         assert eventually(lambda node=node: "THROTTLE refuses many calls" in node.log.read_text())
         assert b"\nthrottle_refusals_total " in urllib.request.urlopen(f"http://{HOST}:{node.http_port}/metrics").read()
+
+
+def test_seshat_restores_a_user_whose_rules_name_a_foreign_command(start, tmp_path):
+    [node] = start(THROTTLE)
+    assert eventually(lambda: call(node, "THROTTLE", "k", 2, 60_000) == 1)
+    assert call(node, "ACL", "SETUSER", "ann", "on", ">secret", "~*", "+throttle") == "OK"
+    done(seshat("backup", tmp_path / "backup", "--addr", f"{HOST}:{node.port}"))
+    with_user = use(Node(1, tmp_path, "--client.mode=standalone", data="restored"), THROTTLE)
+    done(seshat("restore", tmp_path / "backup", "--data-dir", with_user.data))
+    with with_user:
+        assert eventually(lambda: call(await_writer([with_user]), "ACL", "DRYRUN", "ann", "THROTTLE", "k", 2, 1) == "OK")
+
+
+def test_the_first_budgets_do_not_wait_for_other_add_ons(start):
+    nodes = start(THROTTLE, THROTTLE, SESHAT, flags=["--cluster.budgets=1=1mb:noeviction"])
+    assert eventually(lambda: call(nodes[0], "SESHAT.BUDGET", "LIST") == [[1, 1 << 20, "noeviction"]])
 
 
 @pytest.mark.parametrize("old, new, name, command", [(SMALL, SESHAT, "types", ("SADD", "k", "a")),

@@ -123,6 +123,8 @@ struct Config {
     std::string requirepass;                // empty: no password
     std::string acl_file;                   // file with ACL users of this node only; empty: none
     bool protected_mode = true;
+    // Whether ACL rules may name commands that this program lacks. For `seshat restore`; not a setting.
+    bool accepts_unknown_commands_in_acl = false;
     std::uint64_t databases = 16;                 // number of databases that clients can select
     std::uint64_t timeout = 0;                    // idle timeout in seconds; 0: none
     std::int64_t slowlog_slower_than_us = 10000;  // negative: SLOWLOG is off

@@ -152,6 +152,7 @@ class AccessControl {
   // Whether this node is new, and expects to receive the cluster's ACL users soon. If so, requests
   // from new clients wait. They would otherwise fail the permission check.
   bool should_wait_for_acl_users = false;
+  bool accepts_unknown_commands = false;  // see Config::Client
 
   // Returns whether new clients have to log in.
   [[nodiscard]] bool requires_authentication() const {

@@ -646,6 +646,7 @@ inline void RedisServer::tick_shutdown() {
 inline void RedisServer::apply_live_settings() {
   access.default_user_password = live_config_.client.requirepass;
   access.protected_mode = live_config_.client.protected_mode;
+  access.accepts_unknown_commands = live_config_.client.accepts_unknown_commands_in_acl;
   stats.slow_log.threshold_us = live_config_.client.slowlog_slower_than_us;
   stats.slow_log.set_max_entries(live_config_.client.slowlog_max_entries);
   stats.latency_monitor.threshold_ms = live_config_.client.latency_monitor_threshold_ms;

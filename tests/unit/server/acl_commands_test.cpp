@@ -197,9 +197,8 @@ TEST_CASE("the log contains no password", "[acl]") {
   for (const auto& [key, value] : node.db.map.bytes) CHECK(value.find("s3cret") == value.npos);
   std::vector<std::string> arguments;
   const std::vector<std::string_view> args = {"acl", "setuser", "alice", ">s3cret", "<other"};
-  REQUIRE(acl_commands::build_user_change_args(args, node.server.access.users, all_commands(),
-                                               arguments)
-              .empty());
+  REQUIRE(
+      acl_commands::build_user_change_args(args, node.server.access.users, {}, arguments).empty());
   for (const std::string& argument : arguments) {
     CHECK((argument.find("s3cret") == argument.npos && argument.find("other") == argument.npos));
   }

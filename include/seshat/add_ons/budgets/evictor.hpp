@@ -112,7 +112,7 @@ class Evictor final : public NodeAddOn {
     ClientStore& store = node_.client_store;
     if (is_initializing_ || is_stopping_ || !first_shard().raft().is_leader() ||
         !routing().has_shard_map() || store.cluster_version() < ClusterVersion::k2_0 ||
-        !store.disabled_add_ons().empty())
+        std::ranges::contains(split(store.disabled_add_ons(), " "), "budgets"))
       return;
     is_initializing_ = true;
     Waiter& waiter = waiters_.create_waiter([this](const Outcome*) { is_initializing_ = false; });

@@ -71,6 +71,7 @@ inline Settings in_process_node_settings(const NewClusterOptions& options,
   limits.max_request_size_bytes = backup::kMaxRecordSizeBytes;
   limits.max_memory_per_write_mb = 1024;
   settings.config_result.config.client.databases = kMaxDatabases;
+  settings.config_result.config.client.accepts_unknown_commands_in_acl = true;  // of other add-ons
   settings.config_result.config.sql.is_restored_from_backup = options.has_sql;
   settings.config_result.config.node.client_addr.clear();
   settings.config_result.config.node.advertise_client_addr.clear();

@@ -46,7 +46,8 @@ inline void reject_user_change(const LocalCall& call) {
 // The ACL rules are first tried on this node's copy of the user. An invalid rule thus gets the
 // same error as in Redis. The rules are checked again when the entry is applied, because other
 // changes to the user may be applied first.
-inline std::string build_user_change_args(Args args, const Users& users, CommandTable commands,
+inline std::string build_user_change_args(Args args, const Users& users,
+                                          const acl::CommandNameValidator& validate_command_name,
                                           std::vector<std::string>& log_entry_args) {
   const Args user_args = args.subspan(2);
   const bool is_setuser = equals_ignoring_case(args[1], "setuser");
@@ -76,8 +77,7 @@ inline std::string build_user_change_args(Args args, const Users& users, Command
   const Account* account = users.find(user_args[0]);
   acl::User user = account == nullptr ? acl::User() : account->user;
   const std::vector<std::string_view> rule_views(rules->begin(), rules->end());
-  if (const auto error =
-          acl::apply_user_rules(user, rule_views, make_command_name_validator(commands))) {
+  if (const auto error = acl::apply_user_rules(user, rule_views, validate_command_name)) {
     return "ERR Error in ACL SETUSER modifier '" + error->rule + "': " + std::string(error->reason);
   }
   log_entry_args.emplace_back(user_args[0]);

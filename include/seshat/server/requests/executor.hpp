@@ -372,10 +372,12 @@ class RequestExecutor {
     return find_by_database(rules.event_streams, 0) != nullptr;
   }
   void run_acl_change(const Command& command, Args args) {
-    const Users& users = requests_.host.control().access.users;
+    const AccessControl& access = requests_.host.control().access;
     std::vector<std::string> user_change_args;
-    const std::string error_text =
-        acl_commands::build_user_change_args(args, users, all_commands(), user_change_args);
+    const std::string error_text = acl_commands::build_user_change_args(
+        args, access.users,
+        access.accepts_unknown_commands ? nullptr : make_command_name_validator(all_commands()),
+        user_change_args);
     if (!error_text.empty()) return requests_.reply_error(error_text);
     if (requests_.host.store().cluster_version() < ClusterVersion::k2_0 &&
         acl_commands::has_database_rules(user_change_args))
