@@ -96,6 +96,17 @@ def test_lockouts(start_cluster):
 
 
 @pytest.mark.waits
+def test_a_prepared_rename_of_a_template_holds_up_no_repair(start_cluster):
+    cluster = start_cluster(1, {**WITH_ADMIN, "sql.settings": "max_prepared_transactions = 2"})
+    node = cluster.primary()
+    node.sql("BEGIN", "ALTER DATABASE template0 RENAME TO t0", "PREPARE TRANSACTION 'a'", **APP)
+    require(lambda: damage(node, LOCKOUTS["no superuser"]), "the node is locked out")
+    require(lambda: node.count("single-user mode"), "the node repairs that")
+    await_service(cluster)
+    node.sql("ROLLBACK PREPARED 'a'", **APP)
+
+
+@pytest.mark.waits
 def test_a_damaged_schema(start_cluster):
     """the schema returns with its rows and rights, and dumps still leave it out"""
     cluster = start_cluster(1, WITH_ADMIN)

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg2
@@ -81,6 +82,19 @@ def check_hoarders(node, app, shop):
     require(lambda: node.try_sql("CREATE TABLE t (a int)", "SELECT 1", **app), "others get locks again")
     assert "statement timeout" not in refusal(node, "SET statement_timeout = '5s'", "CREATE RULE r AS ON INSERT TO pg_authid DO NOTHING", **shop)
     same(node.sql("SHOW post_auth_delay", options="-c post_auth_delay=60", **shop), [("0",)])
+
+
+@pytest.mark.waits
+def test_logins_that_wait_for_a_locked_database_leave_room_for_others(start_cluster):
+    node = start_cluster(1, {"sql.max_connections": 10}).primary()
+    shop, web = node.add_user("shop"), node.add_user("web")
+    node.sql("CREATE DATABASE d", **shop)
+    waiting = lambda: node.superuser("SELECT count(*) FROM pg_locks WHERE NOT granted")[0][0]  # noqa: E731
+    with contextlib.closing(node.connect(**shop)) as holder, ThreadPoolExecutor(6) as pool:
+        holder.cursor().execute("BEGIN; ALTER DATABASE d RENAME TO e")
+        list(pool.map(lambda _: node.try_sql("SELECT", **{**shop, "dbname": "d", "connect_timeout": 2}), range(12)))
+        require(lambda: waiting() == 4, "only four logins still wait")
+        node.sql("SELECT", **web)
 
 
 @pytest.mark.long

@@ -39,10 +39,15 @@ namespace seshat::postgres {
     Connection::Options options = {.timeout = std::chrono::seconds(15)}) {
   const std::string from_clause =
       " FROM pg_database WHERE datconnlimit <> -2 AND oid = " + std::to_string(oid);
-  const auto rows = control_connection.query("SELECT datname, datallowconn" + from_clause);
+  const auto rows = control_connection.query(
+      "SELECT datname, datallowconn, oid IN (SELECT objid FROM pg_locks WHERE pid IS NULL AND "
+      "classid = 'pg_database'::regclass AND mode = 'AccessExclusiveLock')" +
+      from_clause);
   if (!rows) return rows.error();
   if (rows->empty()) return std::unique_ptr<Connection>();
   options.database = rows->front().at(0);
+  if (rows->front().at(2) == "t")
+    return Error{"a prepared transaction locks the database " + options.database};
   // The name stays inside the server, because a query can't contain one that is not UTF-8.
   const auto allow_connections = [&](const std::string& value) {
     if (rows->front().at(1) == "t") return Result<void>();

@@ -426,7 +426,9 @@ inline void Server::spawn() {
     options.stdin_file = "script";
     (void)home_.write_file_atomically(options.stdin_file, regain_access_script(database),
                                       PostgresHome::Sync::kNo);
-    options.arguments.insert(options.arguments.begin() + 1, {"--single", "-j"});
+    // A prepared transaction may lock this database for good.
+    options.arguments.insert(options.arguments.begin() + 1,
+                             {"--single", "-j", "--lock_timeout=5s"});
     options.arguments.push_back(database);
   }
   postgres_process_.emplace(home_, std::move(options));
