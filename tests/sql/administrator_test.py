@@ -127,6 +127,9 @@ def test_the_password(start_cluster):
                            "SELECT rolpassword FROM pg_authid WHERE rolname = 'r'", **{**ADMIN, "password": "the first"})  # fmt: skip
     same(passwords_after_restart(admin_password="the first"), ["by hand"])
     same(node.count("was changed after sql.admin_password"), 1)
+    node.sql("CREATE TABLE audit (tag text)", "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO audit VALUES (tg_tag); END $$",
+             "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()", "ALTER EVENT TRIGGER audit ENABLE ALWAYS",
+             **{**ADMIN, "password": "by hand"})  # fmt: skip
     file.write_text(hashed + "\n")
     same(passwords_after_restart(admin_password_file=file), ["hashed"])
     same(passwords_after_restart(admin_password="the first"), ["hashed"])  # as on a node with the old setting

@@ -76,17 +76,27 @@ template <class Work>
   return result ? ended : result;
 }
 
+// Returns `script` in a form that fires no event trigger, not even with ENABLE ALWAYS. PostgreSQL 15
+// has no setting for that, but it ignores triggers of unknown events. A trigger that somebody is
+// changing stays as it is. Run the result as one transaction.
+[[nodiscard]] inline std::string without_event_triggers(const std::string& script) {
+  return "UPDATE pg_event_trigger SET evtevent = '-' || evtevent WHERE oid IN (SELECT oid FROM "
+         "pg_event_trigger WHERE evtenabled IN ('A', 'R') FOR UPDATE SKIP LOCKED); " +
+         script +
+         "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-') WHERE evtevent ~ '^-'";
+}
+
 // Stores `fact` in a table of the database `postgres` that only superusers can use, and that dumps
 // leave out. Returns false if the table already has it.
 [[nodiscard]] inline Result<bool> record_once(Connection& connection, const std::string& fact) {
-  const auto rows = connection.query(R"sql(DO $$ BEGIN
+  const auto rows = connection.query(without_event_triggers(R"sql(DO $$ BEGIN
       CREATE SCHEMA IF NOT EXISTS information_schema; ALTER SCHEMA information_schema OWNER TO CURRENT_USER;
       IF EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts') AND relowner = 10) THEN RETURN; END IF;
       IF (SELECT relkind <> 'c' FROM pg_class WHERE oid = to_regclass('information_schema.seshat_facts'))  -- it may be a trap
         THEN EXECUTE format('ALTER TABLE information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF;
       IF to_regtype('information_schema.seshat_facts') IS NOT NULL THEN EXECUTE format('ALTER TYPE information_schema.seshat_facts RENAME TO %I', 'renamed_' || gen_random_uuid()); END IF;
       CREATE TABLE information_schema.seshat_facts (fact text PRIMARY KEY); ALTER TABLE information_schema.seshat_facts ENABLE ROW LEVEL SECURITY;
-    END $$; INSERT INTO information_schema.seshat_facts VALUES ()sql" +
+    END $$)sql") + "; INSERT INTO information_schema.seshat_facts VALUES (" +
                                      quote_sql(fact) + ") ON CONFLICT DO NOTHING RETURNING 1");
   return rows ? Result<bool>(!rows->empty()) : rows.error();
 }
@@ -103,16 +113,6 @@ template <class Work>
   return ("SELECT WHERE set_config('seshat.objects', ARRAY" + std::string(kOwnObjectsQuery) +
           "::text, true) IS NULL; ")
       .append(script);
-}
-
-// Returns `script` in a form that fires no event trigger, not even with ENABLE ALWAYS. PostgreSQL 15
-// has no setting for that, but it ignores triggers of unknown events. A trigger that somebody is
-// changing stays as it is. Run the result as one transaction.
-[[nodiscard]] inline std::string without_event_triggers(const std::string& script) {
-  return "UPDATE pg_event_trigger SET evtevent = '-' || evtevent WHERE oid IN (SELECT oid FROM "
-         "pg_event_trigger WHERE evtenabled IN ('A', 'R') FOR UPDATE SKIP LOCKED); " +
-         script +
-         "; UPDATE pg_event_trigger SET evtevent = ltrim(evtevent, '-') WHERE evtevent ~ '^-'";
 }
 
 // Returns kInstallSchemaSql, after a check that it would give no user a part of the schema.
