@@ -112,3 +112,18 @@ def test_a_copy_leaves_the_outside_alone(start_cluster, how):
     require(lambda: "apply worker" in copy.postgres_log(), "the subscription runs again")
     restart(copy)
     same(staging.primary().sql(state, **app), [(True, [False, True], "2")])
+
+
+@pytest.mark.long
+def test_a_copy_disables_the_jobs_of_a_closed_database(start_cluster):
+    settings = {**WITH_ADMIN, "sql.settings": "shared_preload_libraries = pg_cron; cron.database_name = jobs"}
+    original, staging = start_cluster(1, settings), start_cluster(1, settings, starts=False)
+    node, [copy], backup = original.await_healthy(), staging.nodes, original.directory / "backup"
+    node.sql("CREATE DATABASE jobs", **ADMIN)
+    node.sql("CREATE EXTENSION pg_cron", "SELECT cron.schedule('0 0 1 1 *', 'SELECT')", **{**ADMIN, "dbname": "jobs"})
+    node.sql("ALTER DATABASE jobs ALLOW_CONNECTIONS false", **ADMIN)
+    done(node.seshat("backup", backup))
+    done(seshat("restore", backup, "--data-dir", copy.data))
+    copy.start()
+    staging.primary().sql("ALTER DATABASE jobs ALLOW_CONNECTIONS true", **ADMIN)
+    same(copy.sql("SELECT active FROM cron.job", **{**ADMIN, "dbname": "jobs"}), [(False,)])

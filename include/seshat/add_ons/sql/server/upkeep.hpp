@@ -41,8 +41,7 @@ class Upkeep {
     Result<void> result = postgres::adjust_template0(home_, *connection_);
     if (result && home_.contains(postgres::kCopyMarkerFile)) result = isolate_copy();
     if (!result) return result.error();
-    return connection_->query_ids(
-        "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')");
+    return connection_->query_ids(kClientDatabasesQuery);
   }
 
   // Repairs the roles, the administrator and Seshat's databases.
@@ -76,6 +75,9 @@ class Upkeep {
   [[nodiscard]] bool needs_restart() const { return needs_restart_; }
 
  private:
+  static constexpr const char* kClientDatabasesQuery =
+      "SELECT oid FROM pg_database WHERE datname NOT IN ('template0', 'keys')";
+
   // Disables the subscriptions and the jobs of pg_cron in a new copy of a database. A subscription
   // would take changes from the original's slot, and a job would repeat the original's work. Until
   // now, the settings have kept both from running.
@@ -104,13 +106,13 @@ class Upkeep {
     return needs_restart_ ? Error{"it restarts once, to allow subscriptions and jobs again"}
                           : result;
   }
-  // This start may lack the settings of pg_cron, so it looks into all databases that are open.
+  // This start may lack the settings of pg_cron, so it looks into all databases.
   [[nodiscard]] Result<void> disable_cron_jobs() {
-    const auto oids = connection_->query_ids("SELECT oid FROM pg_database WHERE " +
-                                             std::string(postgres::kCanBeOpenedSql));
+    const auto control = postgres::open_control_connection(home_);  // outside of the transaction
+    const auto oids = control ? (*control)->query_ids(kClientDatabasesQuery) : control.error();
     if (!oids) return oids.error();
     for (const std::uint64_t oid : *oids) {
-      const auto database = postgres::open_database_by_oid(home_, *connection_, oid);
+      const auto database = postgres::open_database_by_oid(home_, **control, oid);
       if (!database || !*database) continue;  // then pg_cron can't open it either
       const auto extensions = (*database)->query(
           "SET synchronous_commit = local; SET lock_timeout = '2s'; SELECT FROM pg_extension WHERE "
