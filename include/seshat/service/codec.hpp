@@ -198,6 +198,7 @@ struct Writer {
   template <class Value>
   void write_content(const Value& value) {
     if constexpr (std::is_integral_v<Value> || std::is_enum_v<Value>) {
+      static_assert(sizeof(Value) <= 8, "a number may have at most 64 bits; store its two halves");
       append_little_endian(out, static_cast<std::uint64_t>(value), 8);
     } else if constexpr (kIsFloat<Value>) {
       write(std::bit_cast<std::uint64_t>(static_cast<double>(value)));
