@@ -628,9 +628,10 @@ inline void Driver::fail_late_requests() {
   const char* text = pace_.is_busy()
                          ? "the state machine is too slow, or hangs"
                          : "no majority has answered in time, or this member is not in the group";
-  // If such a request started now, it could run and still time out.
+  // If such a request started now, it could run and still time out. After a save(), nothing is ahead of it.
+  const std::uint64_t run_ms = (is_saving_ ? 2 : 4) * Pace::kMaxBacklogMs;
   while (raft_.is_leader() && pace_.is_busy() && !open_.waiting.empty() &&
-         open_.waiting.front().began_at_ms + kRequestTimeoutMs <= now() + 2 * Pace::kMaxBacklogMs)
+         open_.waiting.front().began_at_ms + kRequestTimeoutMs <= now() + run_ms)
     open_.take_waiting().done(failure(Kind::kBusy, text));
   open_.fail_old(now(), kRequestTimeoutMs,
                  [&](bool may_have_run) { return failure(Kind::kTimeout, text, may_have_run); });
@@ -733,22 +734,28 @@ inline void Driver::take(raft::NodeId from, const Report& report) {
     send(from.value, "", Removal{applied_.position.configuration_index});
 }
 
-// Raft replaces a leader whose disk hangs. This adds a slow disk, and a state machine that hangs. A slow
-// command stalls all members alike, so the time counts only while a follower would do better.
+// Raft replaces a leader whose disk hangs. This adds a slow disk, and a state machine that hangs or still
+// replays the log. A slow command stalls all members alike, so the time counts only while a follower
+// would do better.
 inline void Driver::give_up_lead_if_unfit() {
-  const bool is_stalled = raft_.is_leader() && pace_.is_stalled(now());
+  const bool replays =
+      pace_.is_busy() && applied_.position.last_included_term != raft_.current_term();
+  const bool is_stalled = raft_.is_leader() && (replays || pace_.is_stalled(now()));
   const raft::NodeId successor =
       is_stalled || raft_.disk_is_slow() ? peers_.best_successor_of(raft_) : raft::NodeId{};
   if (!is_stalled) stuck_ms_ = 0;
   const std::optional<Report> report = peers_.of(successor.value).report;
   const bool is_free = successor != raft::NodeId{} && !(report && report->is_stalled);
-  if (is_stalled && is_free && report && report->applied_index >= applied_.index())
+  const raft::Index needed_index = replays ? raft_.commit_index() : applied_.index();
+  if (is_stalled && is_free && report && report->applied_index >= needed_index)
     stuck_ms_ += kTickMs;
-  const bool hangs = stuck_ms_ >= (is_saving_ ? std::max(kMinHungSaveMs, 3 * longest_save_ms_)
-                                              : kRequestTimeoutMs);
+  const std::uint64_t max_stuck_ms = replays ? 2 * Pace::kMaxBacklogMs : kRequestTimeoutMs;
+  const bool hangs =
+      stuck_ms_ >= (is_saving_ ? std::max(kMinHungSaveMs, 3 * longest_save_ms_) : max_stuck_ms);
   if (!is_free || raft_.transferring() || !(hangs || raft_.disk_is_slow())) return;
   environment_.log("hands the lead to member " + std::to_string(successor.value) +
-                   ", because its " + (hangs ? "state machine hangs" : "disk is slow"));
+                   ", because its " +
+                   (hangs ? "state machine hangs or is far behind" : "disk is slow"));
   stuck_ms_ = 0;
   raft_.transfer_leadership(now(), successor);
 }

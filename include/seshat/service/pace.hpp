@@ -25,8 +25,7 @@ class Pace {
   // `request_count` is the number of the job's entries. It is 0 for queries, save() and load().
   void on_job_done(std::uint64_t now_ms, std::size_t request_count) {
     --job_count_;
-    if (request_count != 0) sample_ms_ += now_ms - job_began_at_ms_;
-    sample_count_ += request_count;
+    if (request_count != 0) add_to_sample(request_count, now_ms - job_began_at_ms_);
     job_began_at_ms_ = now_ms;
     if (sample_count_ >= window_ || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
   }
@@ -57,6 +56,21 @@ class Pace {
   static constexpr std::size_t kMaxWindow = 10'000;
   static constexpr std::uint64_t kMaxSampleMs = 100;
 
+  // Returns how many commands run within kMaxBacklogMs, if `count` of them have taken `duration_ms`.
+  [[nodiscard]] static std::size_t window_for(std::size_t count, std::uint64_t duration_ms) {
+    return count * kMaxBacklogMs / std::max<std::uint64_t>(duration_ms, 1);
+  }
+  void add_to_sample(std::size_t count, std::uint64_t duration_ms) {
+    constexpr std::uint64_t kHistoryMs = 4'000;
+    constexpr std::size_t kMaxFastCountPerSlowCommand = 64;
+    sample_count_ += count;
+    sample_ms_ += duration_ms;
+    if (duration_ms >= kMaxSampleMs)  // millions of earlier fast commands must not hide a slow one
+      history_count_ = std::min(history_count_, kMaxFastCountPerSlowCommand * count);
+    history_count_ += count;
+    for (history_ms_ += duration_ms; history_ms_ > kHistoryMs; history_ms_ /= 2)
+      history_count_ /= 2;
+  }
   void begin_sample(std::uint64_t now_ms) {
     sample_count_ = peak_count_ = sample_ms_ = 0;
     sample_began_at_ms_ = now_ms;
@@ -69,7 +83,8 @@ class Pace {
     const std::size_t limit =
         are_steps_slow ? kMaxWindow : std::clamp(4 * peak_count_, kFirstWindow, kMaxWindow);
     window_ = std::clamp<std::size_t>(
-        sample_count_ * kMaxBacklogMs / std::max<std::uint64_t>(sample_ms_, 1), 1, limit);
+        std::min(window_for(sample_count_, sample_ms_), window_for(history_count_, history_ms_)), 1,
+        limit);
     last_used_at_ms_ = now_ms;
     begin_sample(now_ms);
   }
@@ -84,6 +99,9 @@ class Pace {
   std::uint64_t sample_ms_ = 0;
   std::size_t peak_count_ = 0;
   std::uint64_t sample_began_at_ms_ = 0;
+  // The commands of the last seconds in apply(). If few are slow, most samples have none of them.
+  std::size_t history_count_ = 0;
+  std::uint64_t history_ms_ = 0;
 };
 
 }  // namespace seshat::service

@@ -392,6 +392,26 @@ TEST_CASE("a slow state machine refuses commands that it can't run in time", "[s
   CHECK((success_count > 300 && early_refusal_count > 10 * success_count));
 }
 
+TEST_CASE("a few slow commands among fast ones let no command run and time out", "[service]") {
+  Member member(1, {{1, "a"}}, make_journal);
+  std::size_t applied_count = 0, timeout_count = 0, open_count = 0;
+  journal_of(member).on_apply = [&] {
+    if (++applied_count % 10 != 0) return;
+    for (int i = 0; i < 24; ++i) member.tick();
+  };
+  while (member.now_ms < 60'000) {
+    for (std::size_t count = 150 - std::exchange(open_count, 150); count > 0; --count) {
+      member.driver->propose("x", [&](const Reply& reply) {
+        --open_count;
+        timeout_count += !reply && reply.error().may_have_run ? 1 : 0;
+      });
+    }
+    member.run_for(Driver::kTickMs);
+  }
+  CHECK(timeout_count == 0);
+  CHECK(applied_count > 500);
+}
+
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
   Group group;
   Member& leader = group.settle();
@@ -593,6 +613,26 @@ TEST_CASE("a leader does not hand over to a follower that still replays its log"
   leader.driver->transfer_leadership(0, group.keep_reply());
   REQUIRE(group.reply());
   CHECK(leader.driver->status().leader != replaying.id);
+}
+
+TEST_CASE("a new leader that still replays its log gives the lead to one that is ready",
+          "[service]") {
+  Group group;
+  Member& leader = group.settle();
+  for (int i = 0; i < 400; ++i) leader.driver->propose("x", [](const Reply&) {});
+  group.run_for(1'000);
+  Member& replaying = group.follower();
+  replaying.restart();
+  journal_of(replaying).on_apply = [&] {
+    replaying.stalled_until_ms[Member::kMachine] = replaying.now_ms + 100;
+    replaying.driver->tick();
+  };
+  group.run_for(1'000);
+  leader.driver->transfer_leadership(replaying.id, group.keep_reply());
+  REQUIRE(group.reply());
+  group.run_for(2'000);
+  CHECK(group.leader().id != replaying.id);
+  CHECK(group.propose(group.leader(), "y"));
 }
 
 TEST_CASE("a founder can correct its folder before the first election", "[service]") {
