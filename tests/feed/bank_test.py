@@ -5,13 +5,14 @@ import itertools
 import os
 import random
 import shutil
+import signal
 import struct
 import threading
 import time
 
 import psycopg2
 import pytest
-from backups import done, seshat
+from backups import done, refused, seshat
 from resp import Connection, encode
 from waiting import eventually
 
@@ -86,11 +87,11 @@ class Bank:
                 assert found >= max((number for at, number in writes if at < complete_until), default=0), (name, said)
 
 
-def start_bank(cleanup, count):
+def start_bank(cleanup, count, skews_s=SKEWS_S):
     if not postgres_dir():
         pytest.skip("PostgreSQL is not installed: run `make deps`")
     cluster = cleanup.enter_context(Cluster(count, {"cluster.shards": 3, "client.mode": "standalone"}, starts=False))
-    for node, skew_s in zip(cluster.nodes, SKEWS_S):
+    for node, skew_s in zip(cluster.nodes, skews_s):
         node.settings["sql.archive_dir"] = str(cluster.directory / "wal")
         (clock := node.disk / "clock").write_bytes(struct.pack("q", skew_s))
         node.command[:0] = ["env", f"LD_PRELOAD={os.environ['SESHAT_SHIMS']}/clock_skew_shim.so", f"SESHAT_CLOCK_FILE={clock}"]
@@ -118,6 +119,26 @@ def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder
     change = done(seshat("archive", archiver.to, "--flushes")).split()[0]
     bank.check(archiver.to, wal, ["--before", change], flushed_at - 1)
     bank.check(folder / "earlier", wal, ["--until", "latest", "--shards", 1], bank.acknowledged["sql"][0][0] + 0.001)
+
+
+def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder):
+    """PostgreSQL has the true time. So the archive of keys seems to have ended ten minutes before the last commit."""
+    cluster = start_bank(cleanup, 1, [-600])
+    node, wal = cluster.nodes[0], cluster.directory / "wal"
+    node.superuser("CREATE DATABASE plain")
+    node.superuser("DROP EXTENSION plpgsql", dbname="plain")
+    with Archiver(folder, [node]) as archiver:
+        await_archive(node, lambda: None, -600)
+    node.sql("UPDATE vault SET last = 5")
+    node.stop(signal.SIGTERM)
+    for source in archiver.to, shutil.copy(next(archiver.to.glob("*.backup")), folder):
+        with Cluster(1, starts=False) as copy:
+            words = ["restore", source, "--data-dir", copy.nodes[0].data, "--archive", wal, "--until", "latest"]
+            assert "--force restores" in refused(seshat(*words))
+            warnings = seshat(*words, "--force").stderr
+            assert "at_commit may be lost" in warnings and "can't be opened" not in warnings
+            copy.nodes[0].start()
+            assert copy.primary().sql("SELECT last FROM vault") == [(5,)]
 
 
 @pytest.mark.long

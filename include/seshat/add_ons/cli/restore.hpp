@@ -237,14 +237,16 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   Result<void> result;
   if (options.restore_until_us && FeedReplay::can_continue(info)) {
     result = replay.emplace(options, file.name(), info).plan();
-    if (sql_restorer) sql_restorer->limit_replay({replay->wal_end(), last_batches});
+    if (sql_restorer)
+      sql_restorer->limit_replay({replay->wal_end(), last_batches, options.is_forced});
   } else if (options.restore_until_us) {
     if (!sql_restorer || options.first_excluded_change)
       return Error{"--until needs a backup that was made with --feed, or one with an SQL database"};
     err << "seshat: this backup was made without --feed, so the keys stay those of the backup\n";
   }
   if (result && sql_restorer) result = replay_sql(*sql_restorer, options, err, summary);
-  if (result && sql_restorer && replay) result = replay->check_sql(*sql_restorer, last_batches);
+  if (result && sql_restorer && replay)
+    result = replay->check_sql(*sql_restorer, last_batches, err);
   if (!result) return result;
   const NewClusterOptions layout = choose_layout(options, info, sql_restorer.has_value());
   const auto copy_backup = [&](backup::RecordSink& writer) {

@@ -202,14 +202,10 @@ class FeedReplay {
   [[nodiscard]] std::uint64_t wal_end() const { return index_.wal_end; }
   // Checks the restored SQL. Adds the batches that it has deleted too early to `deleted_batches`.
   [[nodiscard]] Result<void> check_sql(const postgres::DatabaseRestorer& sql,
-                                       std::set<std::uint32_t>& deleted_batches) const {
-    const std::uint64_t omitted_at_ms = sql.first_commit_beyond_limit_us() / 1000;
-    if (omitted_at_ms != 0 && !options_.is_forced &&
-        omitted_at_ms + feed::kMaxLagMs < std::min(until_ms_, index_.complete_until_ms))
-      return Error{"keys and SQL fit together only up to " +
-                   format_iso_time_us(omitted_at_ms * 1000) +
-                   ", because `seshat backup --feed` has reached no node with SQL. Name that time, "
-                   "or add --force"};
+                                       std::set<std::uint32_t>& deleted_batches,
+                                       std::ostream& err) const {
+    if (Result<void> checked = check_later_commits(sql.commits_beyond_limit(), err); !checked)
+      return checked;
     if (!deleted_batches.empty()) return {};  // SQL has ended with the first of them
     for (const auto& [batch, position] : omitted_rows_) {
       if (sql.has_replayed_claim(batch) && !sql.has_outbox_row(batch, position))
@@ -259,6 +255,27 @@ class FeedReplay {
     return options_.first_excluded_change == std::pair(shard, offset);
   }
 
+  // Both archives end a little apart, so the last commits may be left out silently.
+  [[nodiscard]] Result<void> check_later_commits(postgres::DatabaseRestorer::CommitRange commits,
+                                                 std::ostream& err) const {
+    constexpr std::uint64_t kMaxSqlLeadMs = 60'000;  // as in the alert SeshatFeedArchiveIsBehind
+    if (commits.first_us == 0) return {};
+    const std::uint64_t keys_end_ms = std::max(index_.complete_until_ms, info_.taken_at_ms);
+    const std::uint64_t common_end_ms = std::min(commits.first_us / 1000, keys_end_ms);
+    const std::string text =
+        "keys and SQL fit together only up to " + format_iso_time_us(common_end_ms * 1000);
+    if (options_.is_forced) {
+      err << "seshat: " << text << ". Later commands of at_commit may be lost\n";
+      return {};
+    }
+    if (common_end_ms + feed::kMaxLagMs >= std::min(until_ms_, keys_end_ms) &&
+        commits.last_us / 1000 <= keys_end_ms + kMaxSqlLeadMs)
+      return {};
+    return Error{text + ", because `seshat backup --feed` had stopped, or reached no node with " +
+                 "SQL. Name that time; --force restores SQL up to " +
+                 format_iso_time_us(commits.last_us)};
+  }
+
   [[nodiscard]] Result<void> build_index() {
     const Result<std::vector<std::uint64_t>> files = folder_.list();
     if (!files) return files.error();
@@ -274,7 +291,7 @@ class FeedReplay {
       return {};
     return Error{"not all changes of the keys are archived" + describe_end() + ". Name that time" +
                  (index_.gap.empty() ? ", or say --until latest" : ", or use a newer backup") +
-                 "; --force restores what is there"};
+                 "; --force restores the keys as far as they are there, and SQL up to your time"};
   }
   [[nodiscard]] std::string describe_end() const {
     return ": it is complete up to " +

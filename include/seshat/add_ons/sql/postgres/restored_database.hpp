@@ -72,6 +72,12 @@ class DatabaseRestorer {
     Lsn end_lsn = 0;  // no commit that begins here or later is replayed
     // The replay ends with the first commit that claims one of these.
     std::set<std::uint32_t> batches;
+    bool ignores_end_lsn = false;  // later commits are replayed, too
+  };
+  // Unix times; both are 0 if there is no such commit.
+  struct CommitRange {
+    std::uint64_t first_us = 0;
+    std::uint64_t last_us = 0;
   };
   void limit_replay(OutboxLimit limit) { outbox_limit_ = std::move(limit); }
   // Restores the databases, replaying archived WAL up to the time `until_us`. If `until_us` is
@@ -93,10 +99,8 @@ class DatabaseRestorer {
     const auto found = claimed_batches_.find(batch);
     return found != claimed_batches_.end() && found->second.row_ids.contains(position & kRowIdMask);
   }
-  // Returns the Unix time of the commit at which OutboxLimit::end_lsn has ended the replay, or 0.
-  [[nodiscard]] std::uint64_t first_commit_beyond_limit_us() const {
-    return first_commit_beyond_limit_us_;
-  }
+  // Returns the commits that were asked for, but lie beyond OutboxLimit::end_lsn.
+  [[nodiscard]] CommitRange commits_beyond_limit() const { return commits_beyond_limit_; }
   // Records that the restored keys have the effect of a row. `position` is that within its batch.
   void on_outbox_row_executed(std::uint64_t batch, std::uint64_t position, bool has_failed) {
     if (const auto found = claimed_batches_.find(batch); found != claimed_batches_.end())
@@ -123,6 +127,11 @@ class DatabaseRestorer {
   // Checks that each restored database can be opened. With `force`,
   // an unusable database is not an error.
   [[nodiscard]] Result<void> verify_databases(bool force);
+  [[nodiscard]] Result<void> read_claimed_batches(const std::string& database);
+  [[nodiscard]] std::string copy_to_batches_file(const std::string& query) const {
+    return "SET lock_timeout = '10s'; COPY (" + query + ") TO " +
+           quote_sql(home_.path_for_subprocess("batches"));
+  }
   // Runs `query` in `database` with PostgreSQL in single-user mode, in a sandbox.
   // Passes each line of output to `on_output_line`.
   [[nodiscard]] Result<void> run_single_user_sql(
@@ -152,7 +161,7 @@ class DatabaseRestorer {
   // True if the WAL contains a prepared transaction. PostgreSQL may then reread earlier WAL files.
   bool must_keep_replayed_wal_ = false;
   std::optional<OutboxLimit> outbox_limit_;
-  std::uint64_t first_commit_beyond_limit_us_ = 0;
+  CommitRange commits_beyond_limit_;
   std::map<std::uint16_t, std::bitset<1 << 16>> replayed_xids_;  // by their upper half
   struct ClaimedBatch {
     std::string database;
@@ -259,9 +268,11 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
     if (record->committed_at_us > until_us) return {};
     if (outbox_limit_ && record->committed_at_us != 0 &&
         record->start_lsn >= outbox_limit_->end_lsn) {
-      first_commit_beyond_limit_us_ = record->committed_at_us;
-      return {};
+      if (commits_beyond_limit_.first_us == 0)
+        commits_beyond_limit_.first_us = record->committed_at_us;
+      commits_beyond_limit_.last_us = record->committed_at_us;
     }
+    if (commits_beyond_limit_.first_us != 0 && !outbox_limit_->ignores_end_lsn) continue;
     if (record->committed_at_us != 0) target_commit_ = *record;
     if (outbox_limit_ && record->xid != 0) {
       replayed_xids_[static_cast<std::uint16_t>(record->xid >> 16)].set(record->xid & 0xffff);
@@ -367,15 +378,21 @@ inline Result<bool> DatabaseRestorer::fetch_wal_file(const std::string& name) {
   return true;
 }
 
-inline Result<void> DatabaseRestorer::verify_databases(bool force) {
+inline Result<void> DatabaseRestorer::read_claimed_batches(const std::string& database) {
   // A database that is a copy of another has rows of that one, which its node deletes.
-  const std::string list_batches_sql =
-      "SET lock_timeout = '10s'; DO $do$ BEGIN IF EXISTS (SELECT FROM pg_class WHERE relowner = 10 "
-      "AND relkind = 'r' AND oid = to_regclass('information_schema.seshat_outbox')) THEN COPY "
-      "(SELECT batch, id FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS "
-      "NOT NULL AND origin = (SELECT oid FROM pg_database WHERE datname = current_database())) "
-      "TO " +
-      quote_sql(home_.path_for_subprocess("batches")) + "; END IF; END $do$";
+  const std::string query = copy_to_batches_file(
+      "SELECT batch, id FROM information_schema.seshat_outbox WHERE error IS NULL AND batch IS NOT "
+      "NULL AND origin = (SELECT oid FROM pg_database WHERE datname = current_database())");
+  if (Result<void> copied = run_single_user_sql(database, query); !copied) return copied;
+  const std::string batches = home_.read_file_or_empty("batches");
+  const std::vector<std::string_view> numbers = split(batches, "\t\n");
+  for (std::size_t i = 0; i + 1 < numbers.size(); i += 2)
+    claimed_batches_.try_emplace(parse_uint_or_zero(numbers[i]), ClaimedBatch{database})
+        .first->second.row_ids.insert(parse_uint_or_zero(numbers[i + 1]));
+  return {};
+}
+
+inline Result<void> DatabaseRestorer::verify_databases(bool force) {
   const std::string database_list = home_.read_file_or_empty("databases");
   for (const std::string_view line : split(database_list, "\n")) {
     const std::string name = decode_hex_words({&line, 1}).front();
@@ -387,16 +404,15 @@ inline Result<void> DatabaseRestorer::verify_databases(bool force) {
           shown_name +
           " had already begun. Name an earlier time; --force restores only the other databases"};
     std::string error_detail;  // PostgreSQL's DETAIL line, which names a missing locale
-    home_.remove_all("batches");
-    const Result<void> open_result = run_single_user_sql(
-        name, outbox_limit_ ? list_batches_sql : "SELECT", [&](std::string_view output_line) {
+    Result<void> open_result = run_single_user_sql(
+        name,
+        copy_to_batches_file("SELECT FROM pg_class WHERE relowner = 10 AND relkind = 'r' AND oid = "
+                             "to_regclass('information_schema.seshat_outbox')"),
+        [&](std::string_view output_line) {
           if (output_line.starts_with("DETAIL:")) error_detail = output_line;
         });
-    const std::string batches = home_.read_file_or_empty("batches");
-    const std::vector<std::string_view> numbers = split(batches, "\t\n");
-    for (std::size_t i = 0; i + 1 < numbers.size(); i += 2)
-      claimed_batches_.try_emplace(parse_uint_or_zero(numbers[i]), ClaimedBatch{name})
-          .first->second.row_ids.insert(parse_uint_or_zero(numbers[i + 1]));
+    if (open_result && outbox_limit_ && !home_.read_file_or_empty("batches").empty())
+      open_result = read_claimed_batches(name);
     if (open_result) continue;
     error_detail.insert(
         0, "the database " + shown_name + " can't be opened: " + open_result.error().text + " ");
