@@ -38,6 +38,15 @@ inline Lookup reply_import_progress(const ReadCall& call, resp::Writer& reply) {
   return call.treat_absent_as_found(lookup);
 }
 
+// Returns whether each of several shards runs `command` on its own keys, in a batch of its own. The
+// feed can't describe that: a restore would empty all shards each time.
+inline bool is_part_of_flush(const WriteCall& call, const Command& command,
+                             std::uint32_t database) {
+  return call.command_to_apply->scope.kind != KeyScope::Kind::kAll &&
+         (command.access_scope == AccessScope::kEverything ||
+          (command.access_scope == AccessScope::kDatabase && database == 0));
+}
+
 // Runs the commands of a batch, or only validates them if `call.is_validation_only()`.
 // Returns the error of the first command that fails, or "" if none fails.
 inline std::string validate_or_run_batch(WriteCall& call,
@@ -63,6 +72,8 @@ inline std::string validate_or_run_batch(WriteCall& call,
     CommandToApply to_apply{*call.keyspace, args, call.max_value_size_bytes, reply};
     to_apply.database_count = call.database_count;
     (void)kv::apply_command(to_apply);
+    if (call.keyspace->feed() != nullptr && is_part_of_flush(call, *command, database))
+      call.keyspace->feed()->add_gap();
     if (call.keyspace->is_over_budget() || call.keyspace->failed()) break;
     // Limit the size of a batch. A batch is one log entry, and one entry can allocate only 65,536
     // collection ids (see Keyspace::new_collection_id()).

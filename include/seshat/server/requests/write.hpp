@@ -67,6 +67,7 @@ class ReplicatedRequest : public Request, private SubRequestReceiver {
     if (access == Access::kExclusive && read_executor_ != nullptr)
       return try_as_multi_shard_read(operation);
     mark_for_shard(operation);
+    if (command->access_scope == AccessScope::kSlot) operation.scope = route.scope;
     if (operation.type == OperationType::kScripts) {
       operation.preceding_message = last_message_in_other_shard();
       operation.must_not_publish =

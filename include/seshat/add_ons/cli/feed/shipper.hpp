@@ -354,8 +354,9 @@ class FeedShipment {
       if (chunk->first_offset > cursor.position.offset - cursor.tail.size())
         round.gap = name + " was too small for the changes since the last file, or a disk is low";
       if (chunk->id != cursor.position.feed_id)
-        round.gap =
-            name + " was off, or an import has written a stream with deleted pending entries";
+        round.gap = name +
+                    " was off, or an import has flushed several shards or written a stream with "
+                    "deleted pending entries";
       if (!round.gap.empty()) return {};
       const std::string_view bytes = end.advance(chunk->bytes, round.news);
       if (bytes.empty() && chunk->bytes.size() >= size_bytes) {  // one large entry
