@@ -46,6 +46,8 @@ struct Feed {
   static constexpr std::uint64_t kMinBytes = 1 << 20;
   // All replication ids of one cluster begin with the same digits.
   static constexpr std::size_t kClusterDigits = 20;
+  // The value of `archived_until_ms` while an archive is wanted, but has no file.
+  static constexpr std::uint64_t kNotArchivedYet = 1;
 
   std::uint64_t max_bytes = 0;  // 0: the feed is off
   // Changes after a gap. A reader must then copy all keys again.

@@ -81,7 +81,7 @@ class FeedServer final : public ServerAddOn {
                    replicas_->dropped_count});
     if (first_feed.archived_until_ms == 0) return;
     out.push_back({"seshat_feed_archived_timestamp_seconds", "gauge",
-                   "The time up to which the archive has the changes of all shards",
+                   "The time up to which the archive has the changes of all shards; 0: it has none",
                    first_feed.archived_until_ms / 1000});
     out.push_back({"seshat_feed_archive_gap_timestamp_seconds", "gauge",
                    "When the archive last had a gap; 0: never",

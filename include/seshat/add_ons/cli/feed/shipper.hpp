@@ -52,7 +52,10 @@ class FeedShipment {
   }
 
   [[nodiscard]] const std::string& cluster_suffix() const { return cluster_suffix_; }
-  [[nodiscard]] const ShippingStatus& status() const { return status_; }
+  [[nodiscard]] ShippingStatus status() const {
+    if (!has_stored_file_) return {.is_other_history = is_other_history_};
+    return {newest_file_.first_file, newest_file_.number, is_other_history_};
+  }
 
   // Stores what is new. Returns whether more is waiting. `lost_file` is 0, or one that a backup needs.
   [[nodiscard]] Result<bool> ship(const std::vector<HostPort>& addresses, std::uint64_t lost_file) {
@@ -62,8 +65,8 @@ class FeedShipment {
     if (!has_resumed_) {
       if (Result<void> resumed = resume(); !resumed) return resumed.error();
     }
-    if (lost_file > last_lost_file_) {
-      last_lost_file_ = lost_file;
+    if (lost_file > reported_lost_file_) {
+      reported_lost_file_ = lost_file;
       begin_again(folder_.location_of(lost_file) + " is lost");
     }
     Round round{.cursors = cursors_};
@@ -71,21 +74,21 @@ class FeedShipment {
     if (!round.gap.empty()) {
       // Another program may have archived those changes.
       const Result<std::vector<std::uint64_t>> files = folder_.list();
-      has_resumed_ = !files || files->empty() || files->back() <= last_number_;
-      if (has_resumed_) begin_again(round.gap, last_stored_file_);
+      has_resumed_ = !files || files->empty() || files->back() <= last_used_number_;
+      if (has_resumed_) begin_again(round.gap, newest_file_.number);
       return true;
     }
-    if (round.news.has_changes || status_.last_file == 0 ||
+    if (round.news.has_changes || round.file.header.wal_end != newest_file_.wal_end ||
         detail::SteadyClock::now() >= idle_file_at_) {
       if (Result<void> stored = store(round); !stored) return stored.error();
     }
     if (!round.problem.empty()) return Error{round.problem};
     return round.has_backlog;
   }
-  // Makes the cluster's metrics show an archive that has never begun as one that is far behind.
+  // Tells the cluster that it should have an archive. Its metric then appears, and raises an alert.
   void report_if_not_begun() {
-    if (status_.last_file == 0 && !status_.is_other_history)
-      (void)call_any_node({"SESHAT.ARCHIVE", "DONE", "1000", "0"});
+    if (!has_stored_file_ && !is_other_history_)
+      (void)call_any_node({"SESHAT.ARCHIVE", "DONE", std::to_string(Feed::kNotArchivedYet), "0"});
   }
   // Prints a problem, but the same one only once a minute.
   void report(const std::string& problem) {
@@ -104,6 +107,14 @@ class FeedShipment {
     HostPort address;
     std::unique_ptr<Client> client = {};
     bool has_failed = false;  // in this round
+  };
+  // The file that the next one continues. This program or an earlier one has stored it.
+  struct NewestFile {
+    std::uint64_t number = 0;
+    // See FeedFileHeader.
+    std::uint64_t first_file = 0;
+    std::uint64_t wal_end = 0;
+    HistorySummary history = {};
   };
   struct News {
     bool has_changes = false;
@@ -163,10 +174,10 @@ class FeedShipment {
     const Result<std::vector<std::uint64_t>> files = folder_.list();
     if (!files) return files.error();
     if (!files->empty()) {
-      last_number_ = files->back();
-      if (Result<void> downloaded = folder_.download({&last_number_, 1}); !downloaded)
+      last_used_number_ = files->back();
+      if (Result<void> downloaded = folder_.download({&files->back(), 1}); !downloaded)
         return downloaded;
-      if (const Result<void> read = resume_after(last_number_); !read)
+      if (const Result<void> read = resume_after(files->back()); !read)
         begin_again(read.error().text);
       folder_.forget_downloads();
     }
@@ -184,9 +195,8 @@ class FeedShipment {
       News news;
       (void)cursor.advance(std::string_view(*bytes).substr(section.overlap_bytes), news);
     }
-    first_file_ = header->first_file;
-    last_stored_file_ = file;
-    history_ = HistorySummary::parse(header->history);
+    newest_file_ = {file, header->first_file, header->wal_end,
+                    HistorySummary::parse(header->history)};
     return {};
   }
 
@@ -281,7 +291,7 @@ class FeedShipment {
       Result<resp::Value> reply = call(node, {"SESHAT.ARCHIVE", "SHARDS"});
       if (!reply) return reply;
       const auto history = HistorySummary::parse(detail::field_as_text(*reply, "history"));
-      if (!history.may_continue(history_)) return other_history_error(node);
+      if (!history.may_continue(newest_file_.history)) return other_history_error(node);
       if (needs_wal_end && detail::field_as_number(*reply, "has-sql") == 1 &&
           detail::field_as_number(*reply, "wal-end") == 0)
         return Error{"this node has no SQL"};
@@ -291,7 +301,7 @@ class FeedShipment {
     Result<resp::Value> listing = at_any_node(preferred_nodes_[0], list_shards);
     needs_wal_end = false;
     if (!listing) listing = at_any_node(preferred_nodes_[0], list_shards);
-    status_.is_other_history = !listing && has_seen_other_history_;
+    is_other_history_ = !listing && has_seen_other_history_;
     if (!listing) return listing.error();
     const resp::Value* shards = detail::find_field(*listing, "shards");
     if (shards == nullptr || shards->elements.empty()) return Error{"the node lists no shards"};
@@ -307,8 +317,8 @@ class FeedShipment {
       if (!read && is_in_use)
         round.problem =
             "the feed of shard " + std::to_string(id) + " is not archived: " + read.error().text;
-      status_.is_other_history = !read && has_seen_other_history_;
-      if (!read && (status_.is_other_history || (is_in_use && cursors_.empty())))
+      is_other_history_ = !read && has_seen_other_history_;
+      if (!read && (is_other_history_ || (is_in_use && cursors_.empty())))
         return Error{read.error().text};
       if (read) round.reached_shards.insert(id);
       if (read && is_in_use) until_ms = std::min(until_ms, round.cursors[id].time_ms);
@@ -400,17 +410,18 @@ class FeedShipment {
           !added)
         return added;
     }
-    last_number_ = std::max(last_number_ + 1, wall_clock_us());
-    if (cursors_.empty()) round.file.header.last_file_before_gap = last_file_before_gap_;
-    round.file.header.first_file = cursors_.empty() ? last_number_ : first_file_;
-    if (Result<void> stored = folder_.store(last_number_, round.file.bytes()); !stored)
-      return stored;
+    const std::uint64_t number = std::max(last_used_number_ + 1, wall_clock_us());
+    last_used_number_ = number;
+    backup::FeedFileHeader& header = round.file.header;
+    if (cursors_.empty()) header.last_file_before_gap = last_file_before_gap_;
+    header.first_file = cursors_.empty() ? number : newest_file_.first_file;
+    if (Result<void> stored = folder_.store(number, round.file.bytes()); !stored) return stored;
     cursors_ = round.cursors;
-    history_ = HistorySummary::parse(round.file.header.history);
-    status_.first_file = first_file_ = round.file.header.first_file;
-    status_.last_file = last_stored_file_ = last_number_;
+    newest_file_ = {number, header.first_file, header.wal_end,
+                    HistorySummary::parse(header.history)};
+    has_stored_file_ = true;
     idle_file_at_ = detail::deadline_after_ms(kIdleFileIntervalMs);
-    const std::uint64_t until_ms = round.file.header.complete_until_ms;
+    const std::uint64_t until_ms = header.complete_until_ms;
     if (until_ms == 0 && !has_unreported_gap_) return {};
     const Result<resp::Value> done = call_any_node(
         {"SESHAT.ARCHIVE", "DONE", std::to_string(until_ms), has_unreported_gap_ ? "1" : "0"});
@@ -428,14 +439,13 @@ class FeedShipment {
   std::map<std::uint64_t, std::size_t> preferred_nodes_;  // by shard; 0: for other requests
   bool has_resumed_ = false;
   std::map<std::uint64_t, Cursor> cursors_;  // as of the last file; empty: the archive begins
-  HistorySummary history_;
-  std::uint64_t first_file_ = 0;
-  std::uint64_t last_number_ = 0;  // also of a file whose upload has failed
-  std::uint64_t last_stored_file_ = 0;
-  std::uint64_t last_file_before_gap_ = 0;
-  std::uint64_t last_lost_file_ = 0;
-  ShippingStatus status_;
-  bool has_seen_other_history_ = false;
+  NewestFile newest_file_;
+  std::uint64_t last_used_number_ = 0;      // also by a file whose upload has failed
+  std::uint64_t last_file_before_gap_ = 0;  // for the header of the first file after a gap
+  std::uint64_t reported_lost_file_ = 0;
+  bool has_stored_file_ = false;
+  bool is_other_history_ = false;        // see ShippingStatus
+  bool has_seen_other_history_ = false;  // at one of the nodes that the last attempt has tried
   bool has_unreported_gap_ = false;
   bool has_reported_skew_ = false;
   detail::Deadline idle_file_at_;
