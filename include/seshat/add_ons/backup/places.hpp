@@ -207,9 +207,10 @@ class OutputFile {
                ? Result<void>()
                : detail::file_error(location, "can't be deleted");
   const auto remove_result = Rclone::run({"deletefile", location});
-  return remove_result || remove_result.error().text == Rclone::kNotFoundMessage
-             ? Result<void>()
-             : Error{location + " can't be deleted: " + remove_result.error().text};
+  if (remove_result) return {};
+  // For some kinds of storage, rclone's error does not show that the file was gone already.
+  if (const auto names = list_folder(location); names && names->empty()) return {};
+  return Error{location + " can't be deleted: " + remove_result.error().text};
 }
 
 }  // namespace seshat::backup

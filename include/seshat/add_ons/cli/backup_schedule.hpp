@@ -496,6 +496,8 @@ class BackupScheduler {
       if (origin->first_feed_file != 0)
         first_needed_file = std::min(first_needed_file, origin->first_feed_file);
     }
+    // Another program may be making a backup that has begun earlier. The numbers are times.
+    first_needed_file -= std::min(first_needed_file, options_.backup_interval_secs * 1'000'000);
     if (first_needed_file == feed_pruned_up_to_file_) return {};
     Result<void> pruned =
         backup::FeedFolder(folder_, cluster_suffix_).remove_before(first_needed_file);
