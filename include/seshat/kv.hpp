@@ -612,7 +612,8 @@ inline bool apply_command(const CommandToApply& to_apply) {
                    to_apply.database_count,
                    &to_apply};
     call.is_blocking_retry = to_apply.is_blocking_retry;
-    if (keyspace.is_quota_reached() &&
+    // A command that names its shard by a slot belongs to no database.
+    if (keyspace.is_quota_reached() && command->access_scope != AccessScope::kSlot &&
         is_refused_by_quota(keyspace, command->name, args, command->has_flag(kDenyOom))) {
       reply.error(kQuotaError);
     } else if (keyspace.feed() != nullptr) {

@@ -152,6 +152,31 @@ def test_a_backup_with_rules_for_a_high_database_restores(start_cluster, folder)
     done(seshat("restore", folder / "backup", "--data-dir", folder / "restored"))
 
 
+def test_a_backup_restores_if_a_client_has_overwritten_the_event_stream(start_cluster, folder):
+    cluster = start_cluster(1)
+    cluster.database(3).pipeline([("SESHAT.EVENTS", "SET", 3, "ended", "x", 1000), ("SET", "ended", "yes")])
+    done(cluster.running()[0].seshat("backup", folder / "backup"))
+    done(seshat("restore", folder / "backup", "--data-dir", folder / "restored"))
+
+
+def test_a_restore_into_a_running_cluster_keeps_its_event_stream(start_cluster, folder):
+    cluster = start_cluster(1)
+    sessions = cluster.database(3)
+    sessions.pipeline([("SESHAT.EVENTS", "SET", 3, "ended", "g", 1000), ("SET", "a", 1), ("DEL", "a"), ("XADD", "jobs", "1-1", "n", 1)])
+    done(cluster.running()[0].seshat("backup", folder / "backup"))
+    sessions("DEL", "jobs")
+    restore = seshat("restore", folder / "backup", "--into", f"{HOST}:{sessions.port}", "--force")
+    assert restore.returncode == 0 and "stays as it is" in restore.stderr
+    assert [fields[3] for _, fields in sessions("XRANGE", "ended", "-", "+", "COUNT", 2)] == ["a", "jobs"] and sessions("XLEN", "jobs") == 1
+
+
+def test_a_list_with_the_name_of_the_event_stream_is_evicted(start_cluster):
+    cache = start_cluster(1).database(1)
+    cache.pipeline([("SESHAT.BUDGET", "SET", 1, "100kb", "allkeys-lru"), ("SESHAT.EVENTS", "SET", 1, "ended", "x", 10)])
+    cache("RPUSH", "ended", *["v" * 1000] * 300)
+    assert eventually(lambda: cache("EXISTS", "ended") == 0)
+
+
 def test_follow_refuses_a_cache_for_a_database_that_is_still_empty(start_cluster, folder):
     target, port = start_cluster(1).database(2), free_port()
     target("SESHAT.BUDGET", "SET", 2, "1mb", "allkeys-lru")

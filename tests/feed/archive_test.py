@@ -13,7 +13,7 @@ from waiting import eventually
 
 from ..backup.buckets_test import Storage
 from ..caches.conftest import Database
-from .conftest import Archiver, await_archive, metric
+from .conftest import Archiver, Standby, await_archive, metric
 
 pytestmark = pytest.mark.waits
 LIBRARY = "#!lua name=shop\nredis.register_function('one', function() return 1 end)"
@@ -55,6 +55,32 @@ def test_all_keys_return_after_a_flush_over_shards_that_have_changed(start_clust
         assert copy("SESHAT.BUDGET", "LIST") == keys("SESHAT.BUDGET", "LIST") and len(copy("SESHAT.SHARDS")) == 2
         done(seshat("import", f"redis://{HOST}:{copy.port}", "--into", f"{HOST}:{node.port}", "--force"))
         assert keys("LRANGE", "list7", 0, -1) == ["3", "2"]
+
+
+def test_the_flush_of_an_import_into_several_shards_loses_no_key_of_the_restore(start_cluster, folder):
+    source, cluster = start_cluster(1).with_feed(), start_cluster(1, "--cluster.shards=3")
+    source.fill("key", 300, 10)
+    with Archiver(folder, cluster.running()) as archiver, Standby(folder, source, cluster.database(0)) as standby:
+        standby.await_sync()
+        done(seshat(*standby.words, "--finish"))
+        settle(cluster)
+        assert eventually(lambda: seshat("backup", "verify", archiver.to).returncode == 0, 60)
+        settle(cluster)
+    with restored(folder, archiver.to, "--until", "latest") as copy:
+        assert copy("DBSIZE") == 300
+
+
+def test_budgets_from_the_settings_return(start_cluster, folder):
+    cluster = start_cluster(1)
+    [node] = cluster.running()
+    with Archiver(folder, [node]) as archiver:
+        node.stop(signal.SIGTERM)
+        node.command.append("--cluster.budgets=1=1mb:allkeys-lru,2=2mb:noeviction")
+        await_writer([node.start()])
+        assert (budgets := eventually(lambda: cluster.database(0)("SESHAT.BUDGET", "LIST")))
+        settle(cluster)
+    with restored(folder, archiver.to, "--until", "latest") as copy:
+        assert copy("SESHAT.BUDGET", "LIST") == budgets
 
 
 def test_a_time_or_a_key_finds_the_moment_and_a_missing_file_is_noticed(start_cluster, folder):

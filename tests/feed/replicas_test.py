@@ -120,6 +120,34 @@ def test_a_switch_locks_the_old_cluster_which_can_then_follow_the_new(start_clus
     assert old("INCR", "last") == 3 and is_error(new.connection.call("INCR", "last"))
 
 
+def test_a_key_that_expires_during_a_switch_has_one_event(start_cluster, folder):
+    old, new = start_cluster(1).with_feed(), start_cluster(1).database(0)
+    old("SESHAT.EVENTS", "SET", 0, "ended", "x", 10_000)
+    with Standby(folder, old, new) as standby:
+        standby.await_sync()
+        new("SESHAT.EVENTS", "SET", 0, "ended", "x", 10_000)
+        old.pipeline([("SET", f"session{i}", 1, "PX", 1 + i) for i in range(2000)])
+        done(seshat(*standby.words, "--finish"))
+    assert eventually(lambda: new("DBSIZE") == 1)
+    assert sorted(fields[3] for _, fields in new("XRANGE", "ended", "-", "+")) == sorted(f"session{i}" for i in range(2000))
+
+
+def test_a_full_quota_and_a_cache_stop_no_switch(start_cluster, folder):
+    old, new = start_cluster(1).with_feed(), start_cluster(1).with_feed()
+    old.fill("job", 300)
+    old("SESHAT.BUDGET", "SET", 1, "1mb", "allkeys-lru")
+    for keys in old, new:
+        keys("SESHAT.BUDGET", "SET", 0, "100kb", "noeviction")
+    assert eventually(lambda: old.used() > 300_000)
+    with Standby(folder, old, new) as standby:
+        standby.await_sync()
+        done(seshat(*standby.words, "--finish", "--verify"))
+    assert new.error_of("SET", "more", 1).startswith("OOM")
+    old("SESHAT.BUDGET", "DEL", 1)
+    with Standby(folder, new, old, "--force") as standby:
+        standby.await_sync()
+
+
 def test_a_standby_needs_a_feed_and_a_finish_without_it_locks_nothing(start_cluster, folder):
     old, new = start_cluster(1).database(0), start_cluster(1).database(0)
     words = ["import", f"redis://{HOST}:{old.port}", "--into", f"{HOST}:{new.port}"]

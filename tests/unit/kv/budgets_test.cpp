@@ -424,7 +424,6 @@ TEST_CASE("wrong budgets and streams are refused with advice", "[budgets]") {
            {"SESHAT.BUDGET USED 1", "has no budget"},
            {"SESHAT.EVENTS SET 0 events KE 10", "such as x"},
            {"SESHAT.EVENTS SET 0 events x 0", "positive"},
-           {"SESHAT.EVENTS SET 0 text x 10", "WRONGTYPE"},
            {"CONFIG SET maxmemory-policy allkeys-lru", "SESHAT.BUDGET SET"}}) {
     INFO(line);
     CHECK(node.ask(line).find(advice) != std::string::npos);

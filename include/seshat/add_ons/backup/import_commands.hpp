@@ -119,6 +119,7 @@ inline void apply_import_batch(WriteCall& call, std::optional<std::uint32_t> onl
   if (stored_progress_mark != call.args[3])
     return call.reply.error("CONFLICT the import has another mark");
   call.keyspace->begin_import_batch(next_progress_mark.empty(), only_database);
+  call.keyspace->ignore_quotas();  // the source has acknowledged these writes
   const std::string error_text = validate_or_run_batch(call, only_database);
   if (!error_text.empty() && !next_progress_mark.empty()) next_progress_mark.insert(0, "failed ");
   next_progress_mark.empty() ? call.keyspace->rows().erase(kImportProgressRowKey)

@@ -31,13 +31,17 @@ inline Lookup answer_from_rules(const ReadCall& call, const auto& write_reply) {
   return Lookup::kFound;
 }
 
-// Replies to a command that has changed a rule. A restore from the feed repeats the command.
+// Lets a restore from the feed repeat a command that changes a rule.
+inline void add_rule_to_feed(Keyspace& keyspace, Args command) {
+  if (keyspace.feed() == nullptr) return;
+  std::string note = "rule ";
+  resp::append_command(note, command);
+  keyspace.feed()->add_note(note);
+}
+
+// Replies to a command that has changed a rule.
 inline void confirm_rule(WriteCall& call) {
-  if (FeedRecorder* feed = call.keyspace->feed()) {
-    std::string note = "rule ";
-    resp::append_command(note, call.args);
-    feed->add_note(note);
-  }
+  add_rule_to_feed(*call.keyspace, call.args);
   call.reply.simple_string("OK");
 }
 
@@ -95,7 +99,14 @@ inline void initialize_budgets(WriteCall& call) {
   if (!budgets) return call.reply.error("ERR " + budgets.error().text);
   if (call.is_validation_only()) return;
   if (!std::exchange(call.keyspace->rules().has_chosen_budgets, true)) {
-    for (const DatabaseBudget& budget : *budgets) call.keyspace->set_budget(budget);
+    for (const DatabaseBudget& budget : *budgets) {
+      call.keyspace->set_budget(budget);
+      const std::string database = std::to_string(budget.database);
+      const std::string size = std::to_string(budget.max_bytes);
+      add_rule_to_feed(*call.keyspace,
+                       std::to_array<std::string_view>(
+                           {"seshat.budget", "set", database, size, name_of(budget.policy)}));
+    }
   }
   call.reply.simple_string("OK");
 }
@@ -193,12 +204,8 @@ inline void set_event_stream(WriteCall& call) {
   const std::int64_t max_length = resp::parse_integer(call.args[5]).value_or(0);
   if (max_length < 1) return call.reply.error("ERR the maximum length must be a positive integer");
   if (call.is_validation_only()) return;
-  Keyspace& keyspace = *call.keyspace;
-  keyspace.select(*database);
-  const StoredValue* value = keyspace.get(call.args[3]);
-  if (value != nullptr && value->type != ValueType::kStream)
-    return call.reply.error("WRONGTYPE Operation against a key holding the wrong kind of value");
-  EventStream& stream = find_or_add_by_database(keyspace.rules().event_streams, *database);
+  // The key may hold another type. Clients can cause that later, and a restore must repeat it.
+  EventStream& stream = find_or_add_by_database(call.keyspace->rules().event_streams, *database);
   stream.key = call.args[3];
   stream.event_classes = classes;
   stream.max_length = static_cast<std::uint64_t>(max_length);
@@ -250,7 +257,8 @@ inline constexpr auto kBudgetSubcommands = of_release_2(std::to_array<Command>({
      .find_refusal = &refuse_from_clients, .access_scope = AccessScope::kDatabase},
     {.name = "seshat.budget|del", .write = &delete_rule<&DatabaseRules::budgets>,
      .feed = kFeedByHandler, .arity = 3,
-     .flags = kFlags | kWrite, .summary = "Removes the budget of a database, and keeps its keys",
+     .flags = kFlags | kWrite | kAllowedInImport,
+     .summary = "Removes the budget of a database, and keeps its keys",
      .syntax = "db", .access_scope = AccessScope::kEverything},
     {.name = "seshat.budget|evict", .write = &evict_keys, .feed = kFeedResult, .arity = -4,
      .flags = kFlags | kWrite,
@@ -275,13 +283,14 @@ inline constexpr auto kBudgetSubcommands = of_release_2(std::to_array<Command>({
 inline constexpr auto kEventSubcommands = of_release_2(std::to_array<Command>({
     {.name = "seshat.events|del", .write = &delete_rule<&DatabaseRules::event_streams>,
      .feed = kFeedByHandler, .arity = 3,
-     .flags = kFlags | kWrite, .summary = "Stops appending the events of a database, and keeps the stream",
+     .flags = kFlags | kWrite | kAllowedInImport,
+     .summary = "Stops appending the events of a database, and keeps the stream",
      .syntax = "db", .access_scope = AccessScope::kEverything},
     {.name = "seshat.events|list", .read = &list_event_streams, .arity = 2, .flags = kFlags,
      .summary = "Lists each event stream with its database, key, classes and maximum length",
      .access_scope = AccessScope::kEverything},
     {.name = "seshat.events|set", .write = &set_event_stream, .feed = kFeedByHandler, .arity = 6,
-     .flags = kFlags | kWrite,
+     .flags = kFlags | kWrite | kAllowedInImport,
      .summary = "Makes a database append its keyspace events to one of its streams",
      .syntax = "db stream classes maxlen", .find_refusal = &find_event_stream_refusal,
      .access_scope = AccessScope::kEverything},

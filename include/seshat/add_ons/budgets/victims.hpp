@@ -31,7 +31,7 @@ namespace seshat::budgets {
 [[nodiscard]] inline bool is_evictable(const DatabaseRules& rules, const DatabaseBudget& budget,
                                        std::string_view key, const StoredValue& value) {
   const EventStream* stream = find_by_database(rules.event_streams, budget.database);
-  if (stream != nullptr && stream->key == key) return false;
+  if (stream != nullptr && stream->key == key && value.type == ValueType::kStream) return false;
   return budget.policy == EvictionPolicy::kAllKeysLru ||
          (budget.policy == EvictionPolicy::kVolatileLru && value.expires_at_ms);
 }

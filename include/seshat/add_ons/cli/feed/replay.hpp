@@ -310,8 +310,9 @@ class FeedReplay {
           ((is("move") || is("copy") || is("swapdb")) && std::ranges::any_of(words, is_high)))
         uses_databases_above_15_ = true;
     }
-    if (const Words rule = rule_of(entry); feed::number_at(rule, 2) >= kStandardDatabaseCount)
-      uses_databases_above_15_ = true;
+    for (const Words& rule : rules_of(entry)) {
+      if (feed::number_at(rule, 2) >= kStandardDatabaseCount) uses_databases_above_15_ = true;
+    }
   }
   // Calls visit(batch, position, has_failed).
   static void for_each_outbox_row(
@@ -325,18 +326,18 @@ class FeedReplay {
             has_failed);
     }
   }
-  [[nodiscard]] static Words rule_of(const feed::Entry& entry) {
-    Words words;
+  [[nodiscard]] static std::vector<Words> rules_of(const feed::Entry& entry) {
+    std::vector<Words> rules;
     for (std::string_view note : entry.notes) {
       if (!note.starts_with("rule ")) continue;
       note.remove_prefix(5);
-      if (!feed::take_words(note, words)) words.clear();
+      if (Words words; feed::take_words(note, words)) rules.push_back(std::move(words));
     }
-    return words;
+    return rules;
   }
   [[nodiscard]] static Result<void> apply(const feed::Entry& entry, ImportWriter& writer,
                                           postgres::DatabaseRestorer* sql) {
-    writer.add_rule(rule_of(entry));
+    for (const Words& rule : rules_of(entry)) writer.add_rule(rule);
     if (sql != nullptr)
       for_each_outbox_row(
           entry, std::bind_front(&postgres::DatabaseRestorer::on_outbox_row_executed, sql));
