@@ -121,6 +121,7 @@ def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder
     bank.check(folder / "earlier", wal, ["--until", "latest", "--shards", 1], bank.acknowledged["sql"][0][0] + 0.001)
 
 
+@pytest.mark.long
 def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder):
     """PostgreSQL has the true time. So the archive of keys seems to have ended ten minutes before the last commit."""
     cluster = start_bank(cleanup, 1, [-600])
@@ -139,6 +140,18 @@ def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder
             assert "at_commit may be lost" in warnings and "can't be opened" not in warnings
             copy.nodes[0].start()
             assert copy.primary().sql("SELECT last FROM vault") == [(5,)]
+
+
+@pytest.mark.long
+def test_force_hides_no_gap_in_the_archive_of_sql(cleanup, folder):
+    cluster = start_bank(cleanup, 1)
+    node, wal = cluster.nodes[0], cluster.directory / "wal"
+    with Archiver(folder, [node]) as archiver:
+        backup = shutil.copy(next(archiver.to.glob("*.backup")), folder)
+    node.sql("CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_series(1, 70000)")
+    node.stop(signal.SIGTERM)
+    sorted(file for file in wal.rglob("0000*") if file.is_file())[-3].unlink()
+    assert "has a gap" in refused(seshat("restore", backup, "--data-dir", folder / "copy", "--archive", wal, "--until", "latest", "--force"))
 
 
 @pytest.mark.long
