@@ -628,8 +628,9 @@ inline void Driver::fail_late_requests() {
   const char* text = pace_.is_busy()
                          ? "the state machine is too slow, or hangs"
                          : "no majority has answered in time, or this member is not in the group";
-  // If such a request started now, it could run and still time out. After a save(), nothing is ahead of it.
-  const std::uint64_t run_ms = (is_saving_ ? 2 : 4) * Pace::kMaxBacklogMs;
+  // If such a request started now, it could run and still time out. Slow commands need more room
+  // than a save() or a query, which are known to be over when it starts.
+  const std::uint64_t run_ms = (is_saving_ || is_querying_ ? 2 : 4) * Pace::kMaxBacklogMs;
   while (raft_.is_leader() && pace_.is_busy() && !open_.waiting.empty() &&
          open_.waiting.front().began_at_ms + kRequestTimeoutMs <= now() + run_ms)
     open_.take_waiting().done(failure(Kind::kBusy, text));
@@ -738,8 +739,8 @@ inline void Driver::take(raft::NodeId from, const Report& report) {
 // replays the log. A slow command stalls all members alike, so the time counts only while a follower
 // would do better.
 inline void Driver::give_up_lead_if_unfit() {
-  const bool replays =
-      pace_.is_busy() && applied_.position.last_included_term != raft_.current_term();
+  const bool replays = pace_.is_busy() && !is_querying_ &&
+                       applied_.position.last_included_term != raft_.current_term();
   const bool is_stalled = raft_.is_leader() && (replays || pace_.is_stalled(now()));
   const raft::NodeId successor =
       is_stalled || raft_.disk_is_slow() ? peers_.best_successor_of(raft_) : raft::NodeId{};

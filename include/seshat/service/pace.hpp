@@ -25,7 +25,8 @@ class Pace {
   // `request_count` is the number of the job's entries. It is 0 for queries, save() and load().
   void on_job_done(std::uint64_t now_ms, std::size_t request_count) {
     --job_count_;
-    if (request_count != 0) add_to_sample(request_count, now_ms - job_began_at_ms_);
+    if (request_count != 0) sample_ms_ += now_ms - job_began_at_ms_;
+    sample_count_ += request_count;
     job_began_at_ms_ = now_ms;
     if (sample_count_ >= window_ || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
   }
@@ -56,35 +57,21 @@ class Pace {
   static constexpr std::size_t kMaxWindow = 10'000;
   static constexpr std::uint64_t kMaxSampleMs = 100;
 
-  // Returns how many commands run within kMaxBacklogMs, if `count` of them have taken `duration_ms`.
-  [[nodiscard]] static std::size_t window_for(std::size_t count, std::uint64_t duration_ms) {
-    return count * kMaxBacklogMs / std::max<std::uint64_t>(duration_ms, 1);
-  }
-  void add_to_sample(std::size_t count, std::uint64_t duration_ms) {
-    constexpr std::uint64_t kHistoryMs = 4'000;
-    constexpr std::size_t kMaxFastCountPerSlowCommand = 64;
-    sample_count_ += count;
-    sample_ms_ += duration_ms;
-    if (duration_ms >= kMaxSampleMs)  // millions of earlier fast commands must not hide a slow one
-      history_count_ = std::min(history_count_, kMaxFastCountPerSlowCommand * count);
-    history_count_ += count;
-    for (history_ms_ += duration_ms; history_ms_ > kHistoryMs; history_ms_ /= 2)
-      history_count_ /= 2;
-  }
   void begin_sample(std::uint64_t now_ms) {
     sample_count_ = peak_count_ = sample_ms_ = 0;
     sample_began_at_ms_ = now_ms;
   }
-  // The next commands may be slower, so the window grows in steps. But each step takes a commit. If
-  // commits are slow, the waiting commands would time out during the steps.
+  // The next commands may be slower, so the window grows in steps. They are small after slow commands,
+  // because the next slow one may be near. But each step takes a commit. If commits are slow, the
+  // waiting commands would time out during the steps.
   void end_sample(std::uint64_t now_ms) {
     const bool are_steps_slow =
         peak_count_ >= window_ && now_ms - sample_began_at_ms_ >= kMaxBacklogMs / 2;
-    const std::size_t limit =
-        are_steps_slow ? kMaxWindow : std::clamp(4 * peak_count_, kFirstWindow, kMaxWindow);
+    std::size_t limit = std::clamp(4 * peak_count_, kFirstWindow, kMaxWindow);
+    if (window_ < kFirstWindow) limit = window_ + (window_ + 1) / 2;
+    if (are_steps_slow) limit = kMaxWindow;
     window_ = std::clamp<std::size_t>(
-        std::min(window_for(sample_count_, sample_ms_), window_for(history_count_, history_ms_)), 1,
-        limit);
+        sample_count_ * kMaxBacklogMs / std::max<std::uint64_t>(sample_ms_, 1), 1, limit);
     last_used_at_ms_ = now_ms;
     begin_sample(now_ms);
   }
@@ -99,9 +86,6 @@ class Pace {
   std::uint64_t sample_ms_ = 0;
   std::size_t peak_count_ = 0;
   std::uint64_t sample_began_at_ms_ = 0;
-  // The commands of the last seconds in apply(). If few are slow, most samples have none of them.
-  std::size_t history_count_ = 0;
-  std::uint64_t history_ms_ = 0;
 };
 
 }  // namespace seshat::service

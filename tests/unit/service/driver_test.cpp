@@ -415,6 +415,11 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
   Group group;
   Member& leader = group.settle();
+  const bool follows_slow_command = GENERATE(false, true);
+  if (follows_slow_command) {
+    leader.stalled_until_ms[Member::kMachine] = leader.now_ms + 3'000;
+    REQUIRE(group.propose(leader, "slow"));
+  }
   std::size_t success_count = 0;
   for (int i = 0; i < 5'000; ++i)
     leader.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
@@ -633,6 +638,18 @@ TEST_CASE("a new leader that still replays its log gives the lead to one that is
   group.run_for(2'000);
   CHECK(group.leader().id != replaying.id);
   CHECK(group.propose(group.leader(), "y"));
+}
+
+TEST_CASE("a long query costs a new leader neither the lead nor its commands", "[service]") {
+  Group group;
+  Member& leader = group.settle();
+  Member& next = group.follower();
+  next.stalled_until_ms[Member::kMachine] = next.now_ms + 3'500;
+  leader.driver->transfer_leadership(next.id, group.keep_reply());
+  next.driver->read_stale([] { return ""; }, [](const Reply&) {});
+  REQUIRE(group.reply());
+  CHECK(group.propose(next, "x"));
+  CHECK(group.leader().id == next.id);
 }
 
 TEST_CASE("a founder can correct its folder before the first election", "[service]") {
