@@ -166,7 +166,7 @@ def test_a_restore_into_a_running_cluster_keeps_its_event_stream(start_cluster, 
     done(cluster.running()[0].seshat("backup", folder / "backup"))
     sessions("DEL", "jobs")
     restore = seshat("restore", folder / "backup", "--into", f"{HOST}:{sessions.port}", "--force")
-    assert restore.returncode == 0 and "stays as it is" in restore.stderr
+    assert restore.returncode == 0 and "is left out" in restore.stderr
     assert [fields[3] for _, fields in sessions("XRANGE", "ended", "-", "+", "COUNT", 2)] == ["a", "jobs"] and sessions("XLEN", "jobs") == 1
 
 

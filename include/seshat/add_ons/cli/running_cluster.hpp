@@ -24,7 +24,6 @@
 #include <format>
 #include <functional>
 #include <memory>
-#include <optional>
 #include <ostream>
 #include <set>
 #include <string>
@@ -274,10 +273,7 @@ class RunningClusterWriter final : public backup::RecordSink {
     if (record.type == backup::RecordType::kUser || is_database_rule(record.type)) return {};
     backup::Record target_record = record;
     if (options_.target_database) target_record.database = *options_.target_database;
-    if (record.type == backup::RecordType::kStream) {
-      const Result<bool> is_live = is_live_event_stream(target_record);
-      if (!is_live || *is_live) return is_live ? Result<void>() : is_live.error();
-    }
+    if (record.type == backup::RecordType::kStream && skips_event_stream(target_record)) return {};
     batch_.add(target_record);
     const bool is_batch_full =
         batch_.size_bytes() >= kBatchSizeBytes || batch_.request_count() >= kMaxBatchRequests;
@@ -425,23 +421,26 @@ class RunningClusterWriter final : public backup::RecordSink {
   // ---- Checks
 
   // The cluster's next event would end the restore of such a stream, because ids must rise.
-  [[nodiscard]] Result<bool> is_live_event_stream(const backup::Record& stream) {
-    if (!databases_with_events_.contains(stream.database)) return false;
-    if (!event_streams_) {
-      Result<resp::Value> reply = call({"SESHAT.EVENTS", "LIST"});
-      if (!reply) return reply.error();
-      event_streams_ = *std::move(reply);
-    }
-    const bool is_live = std::ranges::any_of(event_streams_->elements, [&](const resp::Value& row) {
-      return row.elements.size() > 1 && row.elements[0].integer == stream.database &&
-             row.elements[1].text == stream.key;
-    });
-    if (is_live && stream.is_first_record_of_key())
+  [[nodiscard]] bool skips_event_stream(const backup::Record& stream) const {
+    if (!event_streams_.contains({stream.database, std::string(stream.key)})) return false;
+    if (stream.is_first_record_of_key())
       err_ << std::format(
-          "seshat: the event stream of database {0} stays as it is. To replace it, too, run "
-          "`SESHAT.EVENTS DEL {0}`, repeat this command, and set the stream again\n",
+          "seshat: the event stream of database {0} is left out. To copy it, too, run "
+          "`SESHAT.EVENTS DEL {0}`, repeat this command with --force, and set the stream again\n",
           stream.database);
-    return is_live;
+    return true;
+  }
+  [[nodiscard]] detail::CommandOutcome find_event_streams() {
+    detail::CommandOutcome list = call_without_retry({"SESHAT.EVENTS", "LIST"});
+    if (list.exit_code != kDone && list.exit_code != kRefused) return list;
+    if (list.exit_code == kRefused)
+      err_ << "seshat: this user may not run SESHAT.EVENTS LIST, so an event stream may be copied "
+              "only in part\n";
+    for (const resp::Value& row : list.reply.elements) {
+      if (row.elements.size() > 1)
+        event_streams_.emplace(row.elements[0].integer, row.elements[1].text);
+    }
+    return {kDone};
   }
 
   [[nodiscard]] detail::CommandOutcome check_empty(std::uint32_t database,
@@ -513,8 +512,6 @@ class RunningClusterWriter final : public backup::RecordSink {
           << "seshat: this user may not run INFO, so check yourself that no database evicts keys\n";
     for (const std::uint32_t database : record_stats.databases_with_keys) {
       const std::string number = std::to_string(options_.target_database.value_or(database));
-      if (!detail::parse_info_field(info.reply.text, "events_db" + number).empty())
-        databases_with_events_.insert(options_.target_database.value_or(database));
       const std::string budget = detail::parse_info_field(info.reply.text, "budget_db" + number);
       const std::vector<std::string_view> fields = split(budget, "=,");  // max_bytes=1,policy=x
       const std::string policy(fields.size() > 3 ? fields[3] : "noeviction");
@@ -529,7 +526,8 @@ class RunningClusterWriter final : public backup::RecordSink {
               "run `SESHAT.BUDGET DEL {0}`, repeat this command, and set the budget again",
               number, policy)};
     }
-    return {kDone};
+    return info.reply.text.contains("\nevents_db") ? find_event_streams()
+                                                   : detail::CommandOutcome{kDone};
   }
 
   // ---- Writing
@@ -574,8 +572,7 @@ class RunningClusterWriter final : public backup::RecordSink {
   std::vector<HostPort> node_addresses_;  // addresses of the known nodes
   std::unique_ptr<Client> client_;        // null: not connected to the leader
   RestoreBatch batch_;
-  std::set<std::uint32_t> databases_with_events_;
-  std::optional<resp::Value> event_streams_;  // the reply to SESHAT.EVENTS LIST
+  std::set<std::pair<std::uint32_t, std::string>> event_streams_;  // the cluster's: database, key
   bool may_have_written_keys_ = false;
 };
 
