@@ -92,6 +92,11 @@ inline constexpr std::uint64_t kUnlimitedMemory = std::numeric_limits<std::uint6
 // Tests pass a `filesystem_root` that contains their own /proc and /sys.
 [[nodiscard]] std::uint64_t cgroup_memory_limit_bytes(const std::string& filesystem_root = "");
 
+// Returns how many whole cores the CPU quotas of this process' cgroup and its ancestors allow, but at
+// least 1, and at most `core_count`.
+[[nodiscard]] std::uint64_t cores_within_cgroup_quota(std::uint64_t core_count,
+                                                      const std::string& filesystem_root = "");
+
 struct ProcessMemoryUsage {
   std::uint64_t resident_bytes = 0;
   std::uint64_t anonymous_bytes = 0;  // resident memory without file-backed pages
@@ -153,7 +158,7 @@ inline void release_free_memory() {
 // Bodies
 // =================================================================================================
 
-namespace machine_memory_detail {
+namespace cgroup_detail {
 
 struct CgroupMount {
   std::string mount_point;  // where the hierarchy is mounted
@@ -166,9 +171,10 @@ struct CgroupMount {
   return std::ranges::find(items, name) != items.end();
 }
 
-// Returns the mounted cgroup hierarchies that can limit memory. A line of mountinfo has the form
+// Returns the mounted cgroup hierarchies that can have `controller`. A line of mountinfo has the form
 // "36 35 0:30 TOP PATH OPTIONS ... - TYPE SOURCE OPTIONS"; see proc_pid_mountinfo(5).
-[[nodiscard]] inline std::vector<CgroupMount> cgroup_mounts(const std::string& filesystem_root) {
+[[nodiscard]] inline std::vector<CgroupMount> cgroup_mounts(const std::string& filesystem_root,
+                                                            std::string_view controller) {
   std::vector<CgroupMount> mounts;
   std::ifstream file(filesystem_root + "/proc/self/mountinfo");
   for (std::string line; std::getline(file, line);) {
@@ -182,7 +188,7 @@ struct CgroupMount {
         mount.mount_point;
     filesystem_fields >> type >> ignored_field >> options;
     mount.is_v2 = type == "cgroup2";
-    if (mount.is_v2 || (type == "cgroup" && comma_list_contains(options, "memory")))
+    if (mount.is_v2 || (type == "cgroup" && comma_list_contains(options, controller)))
       mounts.push_back(mount);
   }
   return mounts;
@@ -190,7 +196,8 @@ struct CgroupMount {
 
 // Returns the path of this process' cgroup, from a line "0::PATH" (v2) or "4:memory:PATH" (v1); see
 // cgroups(7).
-[[nodiscard]] inline std::string cgroup_path(const std::string& filesystem_root, bool is_v2) {
+[[nodiscard]] inline std::string cgroup_path(const std::string& filesystem_root, bool is_v2,
+                                             std::string_view controller) {
   std::ifstream file(filesystem_root + "/proc/self/cgroup");
   for (std::string line; std::getline(file, line);) {
     const std::size_t first_colon = line.find(':');
@@ -198,7 +205,7 @@ struct CgroupMount {
     if (second_colon == std::string::npos) continue;
     const std::string_view controllers =
         std::string_view(line).substr(first_colon + 1, second_colon - first_colon - 1);
-    if (is_v2 ? controllers.empty() : comma_list_contains(controllers, "memory"))
+    if (is_v2 ? controllers.empty() : comma_list_contains(controllers, controller))
       return line.substr(second_colon + 1);
   }
   return "/";
@@ -223,38 +230,52 @@ struct CgroupMount {
   return kUnlimitedMemory;
 }
 
-// Returns the lowest memory limit of this process's cgroup and its ancestors in `mount`.
-[[nodiscard]] inline std::uint64_t lowest_memory_limit_bytes(const CgroupMount& mount,
-                                                             const std::string& filesystem_root) {
-  std::string cgroup = cgroup_path(filesystem_root, mount.is_v2);
-  if (mount.root_cgroup != "/") {
-    const bool is_under_root_cgroup = (cgroup + "/").starts_with(mount.root_cgroup + "/");
-    cgroup = is_under_root_cgroup ? cgroup.substr(mount.root_cgroup.size()) : "";
-  }
-  while (cgroup.ends_with('/')) cgroup.pop_back();
-  const std::string full_mount_path = filesystem_root + mount.mount_point;
-  std::uint64_t limit_bytes =
-      read_hierarchical_limit_bytes(full_mount_path + cgroup + "/memory.stat");
-  while (true) {
-    // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
-    for (const char* file_name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"}) {
-      limit_bytes =
-          std::min(limit_bytes, read_memory_limit_bytes(full_mount_path + cgroup + file_name));
+// Returns the directories of this process' cgroup and its ancestors, in all hierarchies that can have
+// `controller`.
+[[nodiscard]] inline std::vector<std::string> cgroup_directories(const std::string& filesystem_root,
+                                                                 std::string_view controller) {
+  std::vector<std::string> directories;
+  for (const CgroupMount& mount : cgroup_mounts(filesystem_root, controller)) {
+    std::string cgroup = cgroup_path(filesystem_root, mount.is_v2, controller);
+    if (mount.root_cgroup != "/") {
+      const bool is_under_root_cgroup = (cgroup + "/").starts_with(mount.root_cgroup + "/");
+      cgroup = is_under_root_cgroup ? cgroup.substr(mount.root_cgroup.size()) : "";
     }
-    if (cgroup.empty()) return limit_bytes;
-    cgroup.resize(cgroup.rfind('/'));
+    while (cgroup.ends_with('/')) cgroup.pop_back();
+    const std::string top = filesystem_root + mount.mount_point;
+    for (; !cgroup.empty(); cgroup.resize(cgroup.rfind('/'))) directories.push_back(top + cgroup);
+    directories.push_back(top);
   }
+  return directories;
 }
 
-}  // namespace machine_memory_detail
+}  // namespace cgroup_detail
 
 inline std::uint64_t cgroup_memory_limit_bytes(const std::string& filesystem_root) {
   std::uint64_t limit_bytes = kUnlimitedMemory;
-  for (const auto& mount : machine_memory_detail::cgroup_mounts(filesystem_root)) {
-    limit_bytes = std::min(
-        limit_bytes, machine_memory_detail::lowest_memory_limit_bytes(mount, filesystem_root));
+  for (const std::string& cgroup : cgroup_detail::cgroup_directories(filesystem_root, "memory")) {
+    limit_bytes = std::min(limit_bytes,
+                           cgroup_detail::read_hierarchical_limit_bytes(cgroup + "/memory.stat"));
+    // memory.high counts as a limit, too: above it, the kernel throttles the cgroup.
+    for (const char* name : {"/memory.max", "/memory.high", "/memory.limit_in_bytes"})
+      limit_bytes = std::min(limit_bytes, cgroup_detail::read_memory_limit_bytes(cgroup + name));
   }
   return limit_bytes;
+}
+
+// Without a quota, the files say "max" (v2) or -1 (v1).
+inline std::uint64_t cores_within_cgroup_quota(std::uint64_t core_count,
+                                               const std::string& filesystem_root) {
+  for (const std::string& cgroup : cgroup_detail::cgroup_directories(filesystem_root, "cpu")) {
+    std::int64_t quota_us = 0;
+    std::int64_t period_us = 0;
+    std::ifstream(cgroup + "/cpu.max") >> quota_us >> period_us;
+    std::ifstream(cgroup + "/cpu.cfs_quota_us") >> quota_us;
+    std::ifstream(cgroup + "/cpu.cfs_period_us") >> period_us;
+    if (quota_us > 0 && period_us > 0)
+      core_count = std::min<std::uint64_t>(core_count, quota_us / period_us);
+  }
+  return std::max<std::uint64_t>(core_count, 1);
 }
 
 inline std::uint64_t usable_memory_bytes() {

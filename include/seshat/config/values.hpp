@@ -25,12 +25,13 @@
 
 namespace seshat {
 
-// Returns the default of node.threads: one per core, up to four. Additional threads rarely help,
-// because a single thread executes all commands. With two cores the default is 1, which leaves room
-// for storage and replication (docs/concurrency.md).
+// Returns the default of node.threads: one per core that the process may use, up to four. Additional
+// threads rarely help, because a single thread routes all commands. With two cores the default is 1,
+// which leaves room for storage and replication (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_thread_count() {
-  const unsigned core_count = std::thread::hardware_concurrency();
-  return core_count <= 2 ? 1 : std::min(core_count, 4U);
+  static const std::uint64_t core_count =
+      cores_within_cgroup_quota(std::thread::hardware_concurrency());
+  return core_count <= 2 ? 1 : std::min<std::uint64_t>(core_count, 4);
 }
 
 inline constexpr std::uint32_t kDefaultLeaderPriority = 50;

@@ -15,17 +15,18 @@ namespace {
 
 constexpr std::uint64_t kMega = 1 << 20;
 
-// A root directory with these files, and what it says.
-std::uint64_t limit_of(const std::map<std::string, std::string>& files) {
+// A root directory with these files, and what `read` says about it.
+std::uint64_t limit_of(const std::map<std::string, std::string>& files,
+                       std::uint64_t (*read)(const std::string&) = &cgroup_memory_limit_bytes) {
   std::string name = (std::filesystem::temp_directory_path() / "seshat-groups-XXXXXX").string();
   REQUIRE(mkdtemp(name.data()) != nullptr);
   for (const auto& [path, text] : files) {
     std::filesystem::create_directories(std::filesystem::path(name + path).parent_path());
     std::ofstream(name + path) << text;
   }
-  const std::uint64_t limit_bytes = seshat::cgroup_memory_limit_bytes(name);
+  const std::uint64_t limit = read(name);
   std::filesystem::remove_all(name);
-  return limit_bytes;
+  return limit;
 }
 
 const std::string kUnified =
@@ -46,6 +47,25 @@ TEST_CASE("version 2: the smallest limit on the way up from the own group counts
   CHECK(limit_of(files) == 300 * kMega);
   files["/sys/fs/cgroup/system.slice/seshat.service/memory.high"] = std::to_string(200 * kMega);
   CHECK(limit_of(files) == 200 * kMega);
+}
+
+TEST_CASE("a quota of CPU time limits the cores of a large machine", "[memory]") {
+  const auto of_64 = [](const std::string& root) { return cores_within_cgroup_quota(64, root); };
+  std::map<std::string, std::string> files = {{"/proc/self/cgroup", "0::/pod/node\n"},
+                                              {"/proc/self/mountinfo", kUnified},
+                                              {"/sys/fs/cgroup/pod/node/cpu.max", "max 100000\n"}};
+  CHECK(limit_of(files, of_64) == 64);
+  files["/sys/fs/cgroup/pod/cpu.max"] = "350000 100000\n";
+  CHECK(limit_of(files, of_64) == 3);
+  files["/sys/fs/cgroup/pod/node/cpu.max"] = "50000 100000\n";
+  CHECK(limit_of(files, of_64) == 1);
+  CHECK(limit_of({{"/proc/self/cgroup", "3:cpu,cpuacct:/a\n"},
+                  {"/proc/self/mountinfo", "35 31 0:32 / /cpu rw - cgroup cgroup rw,cpu,cpuacct\n"},
+                  {"/cpu/cpu.cfs_quota_us", "-1\n"},
+                  {"/cpu/cpu.cfs_period_us", "100000\n"},
+                  {"/cpu/a/cpu.cfs_quota_us", "200000\n"},
+                  {"/cpu/a/cpu.cfs_period_us", "100000\n"}},
+                 of_64) == 2);
 }
 
 TEST_CASE("version 1: the group of the memory controller counts, beside those of others",
