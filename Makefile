@@ -70,7 +70,7 @@ HEADERS       := $(sort $(shell find include -name '*.hpp'))
 COPYABLE      := $(shell grep -lE 'Copy: +this file alone; it needs only the standard library' $(HEADERS))
 # In this order, two processors finish at about the same time.
 UNITS         := $(patsubst %,src/units/%.cpp,server node sql network commands storage)
-DAEMON_SRCS   := $(UNITS) src/main.cpp
+DAEMON_SRCS   := $(UNITS) src/main.cpp src/rocksdb_checksums.cpp
 LIBRARY_SRCS  := $(sort $(wildcard src/library/*.cpp))
 UNIT_SRCS     := $(sort $(wildcard tests/unit/*_test.cpp tests/unit/*/*_test.cpp \
                    tests/linearizability/*_test.cpp))
