@@ -44,6 +44,7 @@
 #include "seshat/config/open_file_budget.hpp"
 #include "seshat/format/records.hpp"
 #include "seshat/store/disk_space.hpp"
+#include "seshat/store/table_factory.hpp"
 
 namespace seshat {
 
@@ -257,6 +258,7 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
   db_options.max_bgerror_resume_count = 0;
   db_options.paranoid_checks = true;
 
+  db_options.listeners.push_back(std::make_shared<FlushDetector>());
   db_options.info_log = std::make_shared<NullLogger>();
   db_options.sst_file_manager = make_throttled_file_manager(*db_options.env);
   db_options.statistics = rocksdb::CreateDBStatistics();
@@ -308,17 +310,19 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
     table_options.whole_key_filtering = true;
     // Partition indexes and filters, so that a small block cache can keep the partitions in use. An
     // unpartitioned index or filter takes several MB, which is more than one shard of RocksDB's
-    // block cache can hold.
+    // block cache can hold. Only level 0 has whole filters (store/table_factory.hpp).
     table_options.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
-    table_options.partition_filters = true;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table_options.index_block_restart_interval = 8;
     // Keep the memtable's Bloom filter small, because writes wait while RocksDB zeroes the filter
     // of each new memtable. This ratio gives about 8 bits per 100-byte row.
     column_family_options.memtable_prefix_bloom_size_ratio = 0.01;
     column_family_options.memtable_whole_key_filtering = true;
+    column_family_options.table_factory =
+        std::make_shared<FilterChoosingTableFactory>(table_options);
+  } else {
+    column_family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
   }
-  column_family_options.table_factory.reset(rocksdb::NewBlockBasedTableFactory(table_options));
   return column_family_options;
 }
 

@@ -784,6 +784,38 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
   CHECK(last == 8);
 }
 
+TEST_CASE("only the tables of level 0 have a whole Bloom filter", "[store]") {
+  MemoryDisk disk;
+  const auto env = disk.env();
+  const StoreOptions options = options_for("/db", env.get());
+  rocksdb::DBOptions db_options = store_detail::make_db_options(options);
+  db_options.create_if_missing = db_options.create_missing_column_families = true;
+  std::vector<rocksdb::ColumnFamilyHandle*> handles;
+  std::unique_ptr<rocksdb::DB> db;
+  const auto open = [&](auto* opened) {
+    return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
+  };
+  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
+  auto* data = handles[store_detail::kFirstShardData];
+  const auto count_tables_with = [&](const char* block_name) {
+    std::vector<rocksdb::LiveFileMetaData> tables;
+    db->GetLiveFilesMetaData(&tables);
+    return std::ranges::count_if(tables, [&](const rocksdb::LiveFileMetaData& table) {
+      std::string bytes;
+      return ReadFileToString(env.get(), "/db" + table.name, &bytes).ok() &&
+             bytes.contains(block_name);
+    });
+  };
+  for (int i = 0; i < 2; ++i) {
+    REQUIRE(db->Put(rocksdb::WriteOptions(), data, "key", "value").ok());
+    REQUIRE(db->Flush(rocksdb::FlushOptions(), data).ok());
+  }
+  CHECK((count_tables_with("fullfilter.") == 2 && count_tables_with("partitionedfilter.") == 0));
+  REQUIRE(db->CompactRange(rocksdb::CompactRangeOptions(), data, nullptr, nullptr).ok());
+  CHECK((count_tables_with("fullfilter.") == 0 && count_tables_with("partitionedfilter.") == 1));
+  for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
+}
+
 TEST_CASE("tables have the format that RocksDB 7.8 reads, whichever version writes them",
           "[store]") {
   for (const auto& family : fixed_families({})) {
