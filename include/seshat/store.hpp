@@ -22,7 +22,7 @@
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
 // log. The event loop applies entries itself if that needs no disk access (try_apply_now);
 // otherwise the group's applier does. Each applier is a thread, so a slow entry delays neither the
-// log nor another group.
+// log nor another group. With several shards and cores, the appliers also take the long batches.
 //
 // Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
 // with the log's new start. Once that record is durable, the entries before the new start are
@@ -392,7 +392,7 @@ class Store final : public Storage {
     const auto throttle_delay =
         StoreCompactor::apply_throttle_delay(group, group.last_batch_changed_bytes);
     if (!outcomes) return report_fatal_error(outcomes.error().text);
-    on_batch_applied(group, stopwatch);
+    on_batch_applied(group, stopwatch, outcomes->size());
     const Index last_applied_index = entries[outcomes->size() - 1].index;
     entries.clear();  // frees the entries' memory before this thread waits
     event_dispatcher_.dispatch([&](StoreEvents& events) {
@@ -407,8 +407,17 @@ class Store final : public Storage {
   }
   // Records how long a batch of entries took to apply, and tells the writer thread about the new
   // changes.
-  void on_batch_applied(Group& group, const Stopwatch& stopwatch) {
-    counters_.update([&](StoreStats& stats) { stats.apply_durations.add(stopwatch.elapsed_us()); });
+  // Returns whether a batch will take so long that passing it to the applier costs little beside it.
+  // A single entry stays on the loop, so a lone client never waits for another thread.
+  [[nodiscard]] bool should_apply_in_parallel(const Group& group, std::size_t entry_count) const {
+    constexpr std::uint64_t kMinBatchNs = 50'000;
+    return database_.options().applies_in_parallel && database_.shard_count() > 1 &&
+           entry_count > 1 && entry_count * group.apply_ns_per_entry >= kMinBatchNs;
+  }
+  void on_batch_applied(Group& group, const Stopwatch& stopwatch, std::size_t entry_count) {
+    const std::uint64_t duration_us = stopwatch.elapsed_us();
+    group.apply_ns_per_entry = duration_us * 1000 / entry_count;
+    counters_.update([&](StoreStats& stats) { stats.apply_durations.add(duration_us); });
     write_behind_flusher_.on_entries_applied(group);
   }
 
@@ -724,11 +733,12 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
   Group& group = group_by_id(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
   if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
-      StoreCompactor::has_compaction_backlog(group))
+      StoreCompactor::has_compaction_backlog(group) ||
+      should_apply_in_parallel(group, entries.size()))
     return std::nullopt;
   const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);
-  if (outcomes) on_batch_applied(group, stopwatch);
+  if (outcomes) on_batch_applied(group, stopwatch, entries.size());
   return outcomes;
 }
 

@@ -2,7 +2,7 @@
 
 Four connections with 25 requests in flight each are compared with 100 connections, on the leader and on a follower.
 One node is compared with Redis with `appendfsync always`. Each ratio is the median of pairs of measurements, which run
-in alternating order. `scripts/bench` ends with this benchmark.
+in alternating order. `scripts/bench` includes this benchmark.
 """
 
 import contextlib

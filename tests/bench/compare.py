@@ -10,7 +10,7 @@
 In each round, every system starts with empty data in build/bench/data, is measured idle and under load, loses
 its leader if another node can take over, and stops. All get the same keys, values and number of clients.
 Systems that are not installed are skipped. Writes build/bench/results.json and build/bench/plot.svg.
-Then it runs `scripts/bench application`. Exits with 1 if any answer was wrong. docs/performance.md contains results.
+Then it runs `scripts/bench application` and `cores`. Exits with 1 if any answer was wrong. docs/performance.md contains results.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ import statistics
 import sys
 import time
 
-from . import application, peers, report
+from . import application, cores, peers, report
 from .growth import limited
 from .running import OUTPUT, ROOT, generate, machine, profiled
 
@@ -195,4 +195,5 @@ def main(parser):
     conclude(results)
     if "seshat" in kinds:
         application.run(settings)
+        cores.run(settings)
     return 1 if any(load["errors"] for _, load in all_loads(results["rounds"])) else 0

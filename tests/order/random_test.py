@@ -18,6 +18,7 @@ VARIANTS = {  # nodes, shards, flags, faults
     "failovers": (3, 1, APPLICATIONS, FAILOVERS),
     "stable_shards": (3, 3, STRICT, ()),
     "moving_shards": (3, 3, STRICT, ALL_FAULTS),
+    "parallel_shards": (3, 3, (*STRICT, "--node.threads=2"), ALL_FAULTS),
     "five_nodes": (5, 3, STRICT, ALL_FAULTS),
     "per_shard": (3, 3, NO_PROFILE, ALL_FAULTS),
 }
@@ -40,7 +41,7 @@ def run(start_cluster, variant, seed, seconds):
     workload.check(is_strict=flags is not NO_PROFILE)
 
 
-@pytest.mark.parametrize("variant", ["one_node", "failovers", "moving_shards"])
+@pytest.mark.parametrize("variant", ["one_node", "failovers", "moving_shards", "parallel_shards"])
 def test_a_short_history_is_sequential(start_cluster, options, variant):
     run(start_cluster, variant, options.seed, 0)
 

@@ -160,6 +160,7 @@ class StoreGroup {
 
   // A single thread that applies the entries that would block the event loop.
   ThreadPool apply_thread;
+  std::atomic<std::uint64_t> apply_ns_per_entry = 0;  // in the last batch; any thread may use it
 
  private:
   // Returns the shared column family that holds the group's Raft state.

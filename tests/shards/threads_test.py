@@ -1,0 +1,38 @@
+"""Busy shards apply their writes on their own threads, if the node has more than one (docs/concurrency.md)."""
+
+from pathlib import Path
+
+import pytest
+from nodes import ask
+from resp import Connection
+
+from .cluster import keys_of_shards
+
+SCRIPT = "for i = 1, 2000 do end return redis.call('INCR', KEYS[1])"
+
+
+def applier_share(node, work):
+    """Returns the appliers' part of the CPU time that they and the event loop need for `work`."""
+
+    def times_ns():
+        tasks = {task: int((task / "schedstat").read_text().split()[0]) for task in Path(f"/proc/{node.process.pid}/task").iterdir()}
+        return (sum(ns for task, ns in tasks.items() if (task / "comm").read_text() == "seshat-apply\n"),
+                sum(ns for task, ns in tasks.items() if task.name == str(node.process.pid)))  # fmt: skip
+
+    before = times_ns()
+    work()
+    appliers_ns, loop_ns = (after - earlier for earlier, after in zip(before, times_ns()))
+    return appliers_ns / (appliers_ns + loop_ns)
+
+
+@pytest.mark.parametrize("threads", [1, 2])
+def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster, threads):
+    cluster, keys = start_cluster(4, 1, ["--applications", f"--node.threads={threads}"]), keys_of_shards(4)
+    cluster.await_writes(keys)
+    [node] = cluster.running()
+    client, calls = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys]
+    client.read_all(calls * 10)
+    assert applier_share(node, lambda: [client.call(*call) for call in calls * 100]) < 0.1
+    share = applier_share(node, lambda: [client.read_all(calls * 16) for _ in range(100)])
+    assert share > 0.3 if threads > 1 else share < 0.1
+    assert {ask(node.port, "GET", key) for key in keys} == {("$", b"1710")}
