@@ -811,7 +811,9 @@ TEST_CASE("only the tables of level 0 have a whole Bloom filter", "[store]") {
     REQUIRE(db->Flush(rocksdb::FlushOptions(), data).ok());
   }
   CHECK((count_tables_with("fullfilter.") == 2 && count_tables_with("partitionedfilter.") == 0));
-  REQUIRE(db->CompactRange(rocksdb::CompactRangeOptions(), data, nullptr, nullptr).ok());
+  rocksdb::CompactRangeOptions rewrite;  // RocksDB might otherwise only move the tables
+  rewrite.bottommost_level_compaction = rocksdb::BottommostLevelCompaction::kForce;
+  REQUIRE(db->CompactRange(rewrite, data, nullptr, nullptr).ok());
   CHECK((count_tables_with("fullfilter.") == 0 && count_tables_with("partitionedfilter.") == 1));
   for (auto* handle : handles) CHECK(db->DestroyColumnFamilyHandle(handle).ok());
 }
