@@ -380,11 +380,18 @@ class Store final : public Storage {
   // entries.
   void apply_to_state_machine(Group& group, std::vector<raft::Entry> entries,
                               const AwaitedEntries& awaited) {
+    Stopwatch stopwatch;
+    group.last_batch_changed_bytes = 0;
+    // A quick batch needs no permit, so it never waits for the slow entries of other shards.
+    std::optional<std::vector<Outcome>> quick_outcomes;
+    if (group.may_be_quick.exchange(false))
+      quick_outcomes = group.try_apply_in_memory(entries, awaited);
     std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
-    if (group.kind == GroupKind::kData) apply_permit.lock();
-    const Stopwatch stopwatch;
+    if (!quick_outcomes && group.kind == GroupKind::kData) apply_permit.lock();
+    if (!quick_outcomes) stopwatch = {};
     Result<std::vector<Outcome>> outcomes =
-        group.apply_with_disk_reads(entries, awaited, key_lookup_pool_);
+        quick_outcomes ? *std::move(quick_outcomes)
+                       : group.apply_with_disk_reads(entries, awaited, key_lookup_pool_);
     apply_permit = {};
     // Shrink the caches if the changes are large. They exist in 3 copies: in the batch, the write
     // buffer and the row cache.
@@ -407,13 +414,6 @@ class Store final : public Storage {
   }
   // Records how long a batch of entries took to apply, and tells the writer thread about the new
   // changes.
-  // Returns whether a batch will take so long that passing it to the applier costs little beside it.
-  // A single entry stays on the loop, so a lone client never waits for another thread.
-  [[nodiscard]] bool should_apply_in_parallel(const Group& group, std::size_t entry_count) const {
-    constexpr std::uint64_t kMinBatchNs = 50'000;
-    return database_.options().applies_in_parallel && database_.shard_count() > 1 &&
-           entry_count > 1 && entry_count * group.apply_ns_per_entry >= kMinBatchNs;
-  }
   void on_batch_applied(Group& group, const Stopwatch& stopwatch, std::size_t entry_count) {
     const std::uint64_t duration_us = stopwatch.elapsed_us();
     group.apply_ns_per_entry = duration_us * 1000 / entry_count;
@@ -733,8 +733,10 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
   Group& group = group_by_id(id);
   raft::require(group.machine != nullptr, "apply() was called before restore()");
   if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
-      StoreCompactor::has_compaction_backlog(group) ||
-      should_apply_in_parallel(group, entries.size()))
+      StoreCompactor::has_compaction_backlog(group))
+    return std::nullopt;
+  if (database_.options().applies_in_parallel && database_.shard_count() > 1 &&
+      group.leave_to_applier_if_long(entries.size()))
     return std::nullopt;
   const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);

@@ -1,8 +1,10 @@
 """Busy shards apply their writes on their own threads, if the node has more than one (docs/concurrency.md)."""
 
+import select
 from pathlib import Path
 
 import pytest
+from measured import cpu_seconds
 from nodes import ask
 from resp import Connection
 
@@ -36,3 +38,19 @@ def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster
     share = applier_share(node, lambda: [client.read_all(calls * 16) for _ in range(100)])
     assert share > 0.3 if threads > 1 else share < 0.1
     assert {ask(node.port, "GET", key) for key in keys} == {("$", b"1710")}
+
+
+def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_cluster):
+    """At most four shards apply slow entries at once."""
+    cluster, keys = start_cluster(6, 1, ["--applications", "--node.threads=2"]), keys_of_shards(6)
+    cluster.await_writes(keys)
+    [node] = cluster.running()
+    bystander, batch = Connection(node.port), [("EVAL", SCRIPT, 1, keys[5])] * 16
+    bystander.read_all(batch * 2)
+    slow_clients = [Connection(node.port) for _ in range(5)]
+    for client, key in zip(slow_clients, keys):
+        client.send("EVAL", "redis.call('SET', KEYS[1], 'slow') while true do end", 1, key)
+    began_s = cpu_seconds(node.process.pid)
+    while cpu_seconds(node.process.pid) < began_s + 4:
+        bystander.read_all(batch)
+    assert not select.select([client._socket for client in slow_clients], [], [], 0)[0], "a slow script has ended first"

@@ -81,6 +81,12 @@ class StoreGroup {
   // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
+  // Returns true if a batch will take so long that passing it to the applier costs little beside it.
+  // A single entry stays on the event loop, so a lone client never waits for another thread.
+  [[nodiscard]] bool leave_to_applier_if_long(std::size_t entry_count) {
+    constexpr std::uint64_t kMinBatchNs = 50'000;
+    return may_be_quick = entry_count > 1 && entry_count * apply_ns_per_entry >= kMinBatchNs;
+  }
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
   [[nodiscard]] Result<std::vector<Outcome>> apply_with_disk_reads(
@@ -161,6 +167,7 @@ class StoreGroup {
   // A single thread that applies the entries that would block the event loop.
   ThreadPool apply_thread;
   std::atomic<std::uint64_t> apply_ns_per_entry = 0;  // in the last batch; any thread may use it
+  std::atomic<bool> may_be_quick = false;  // the event loop has not tried the applier's next batch
 
  private:
   // Returns the shared column family that holds the group's Raft state.
