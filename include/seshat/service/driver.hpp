@@ -38,6 +38,7 @@
 #include "seshat/service/pace.hpp"
 #include "seshat/service/packets.hpp"
 #include "seshat/service/peers.hpp"
+#include "seshat/service/raft_config.hpp"
 #include "seshat/service/requests.hpp"
 #include "seshat/service/snapshot_transfers.hpp"
 #include "seshat/service/status.hpp"
@@ -113,8 +114,6 @@ class Driver {
     std::vector<std::string> replies = {};
   };
 
-  [[nodiscard]] static raft::Config config_of(MemberId id, const Members& founders,
-                                              std::size_t snapshot_bytes);
   [[nodiscard]] std::uint64_t now() const { return environment_.now_ms(); }
   [[nodiscard]] std::string address_of(MemberId member) const {
     return applied_.addresses.contains(member) ? applied_.addresses.at(member) : "";
@@ -220,30 +219,11 @@ class Driver {
 // Bodies
 // =================================================================================================
 
-inline raft::Config Driver::config_of(MemberId id, const Members& founders,
-                                      std::size_t snapshot_bytes) {
-  raft::Config config{.id = {id}, .voters = {}, .seed = id};
-  for (const auto& founder : founders) {
-    if (founders.contains(id)) config.voters.push_back({founder.first});
-  }
-  config.lease_reads = false;  // so nothing depends on the speed of clocks
-  config.halts_on_conflict = true;
-  config.tick_interval_ms = kTickMs;
-  // Heartbeats queue behind entries, so the entries in flight must arrive within an election timeout.
-  config.election_timeout_min_ms = 1000;
-  config.election_timeout_max_ms = 2000;
-  config.max_append_size_bytes = SnapshotTransfers::kPieceBytes;
-  config.max_inflight_size_bytes = 2 * SnapshotTransfers::kPieceBytes;
-  config.applied_tail_size_bytes = 4 * snapshot_bytes;
-  config.max_log_memory_size_bytes = OpenRequests::kMaxWaitingBytes;
-  return config;
-}
-
 inline Driver::Driver(MemberId id, const Members& founders, Stored stored, Environment environment)
     : environment_(std::move(environment)),
       stored_(std::move(stored)),
-      raft_(config_of(id, founders, environment_.min_log_bytes_per_snapshot), stored_.restored(),
-            now()),
+      raft_(raft_config_of(id, founders, kTickMs, environment_.min_log_bytes_per_snapshot),
+            stored_.restored(), now()),
       applied_{stored_.snapshot.position, stored_.snapshot.addresses, nullptr},
       identity_(id, folder_id_of(stored_)),
       compacted_entries_{{applied_.position.last_included_term, applied_.index(), {}, nullptr}} {
@@ -739,7 +719,8 @@ inline void Driver::take(raft::NodeId from, const Report& report) {
 // replays the log. A slow command stalls all members alike, so the time counts only while a follower
 // would do better.
 inline void Driver::give_up_lead_if_unfit() {
-  const bool replays = pace_.is_busy() && !is_querying_ &&
+  const bool is_in_long_query = is_querying_ && pace_.is_stalled(now());
+  const bool replays = pace_.is_busy() && !is_in_long_query &&
                        applied_.position.last_included_term != raft_.current_term();
   const bool is_stalled = raft_.is_leader() && (replays || pace_.is_stalled(now()));
   const raft::NodeId successor =

@@ -635,7 +635,8 @@ TEST_CASE("a new leader that still replays its log gives the lead to one that is
   group.run_for(1'000);
   leader.driver->transfer_leadership(replaying.id, group.keep_reply());
   REQUIRE(group.reply());
-  group.run_for(2'000);
+  for (int i = 0; i < 80; ++i, group.step())
+    replaying.driver->read_stale([] { return ""; }, [](const Reply&) {});  // a health check
   CHECK(group.leader().id != replaying.id);
   CHECK(group.propose(group.leader(), "y"));
 }
