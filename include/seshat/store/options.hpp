@@ -314,6 +314,9 @@ inline void adjust_file_deletion_rate(rocksdb::SstFileManager& file_manager,
     // unpartitioned index or filter takes several MB, which is more than one shard of RocksDB's
     // block cache can hold. Only level 0 has whole filters (store/table_factory.hpp).
     table_options.index_type = rocksdb::BlockBasedTableOptions::kTwoLevelIndexSearch;
+    // Pin every whole filter. RocksDB would not if its table is larger than today's memtables, as after
+    // a restore, and each lookup might then read it again.
+    table_options.metadata_cache_options.unpartitioned_pinning = rocksdb::PinningTier::kAll;
     // Use prefix compression in the index, so that more of the index fits into the block cache.
     table_options.index_block_restart_interval = 8;
     // Keep the memtable's Bloom filter small, because writes wait while RocksDB zeroes the filter
