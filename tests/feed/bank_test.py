@@ -143,15 +143,17 @@ def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder
 
 
 @pytest.mark.long
-def test_force_hides_no_gap_in_the_archive_of_sql(cleanup, folder):
+def test_force_hides_no_gap_or_early_end_of_the_archive_of_sql(cleanup, folder):
     cluster = start_bank(cleanup, 1)
     node, wal = cluster.nodes[0], cluster.directory / "wal"
     with Archiver(folder, [node]) as archiver:
         backup = shutil.copy(next(archiver.to.glob("*.backup")), folder)
     node.sql("CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_series(1, 70000)")
     node.stop(signal.SIGTERM)
+    words = ["restore", backup, "--data-dir", folder / "copy", "--archive", wal, "--force", "--until"]
+    assert "the archive ends before" in refused(seshat(*words, int(time.time() + 60) * 1000))
     sorted(file for file in wal.rglob("0000*") if file.is_file())[-3].unlink()
-    assert "has a gap" in refused(seshat("restore", backup, "--data-dir", folder / "copy", "--archive", wal, "--until", "latest", "--force"))
+    assert "has a gap" in refused(seshat(*words, "latest"))
 
 
 @pytest.mark.long

@@ -281,10 +281,9 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
     last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
-  const bool has_gap = archive_reader_->has_wal_after(position);
-  if (outbox_limit_ && position >= outbox_limit_->end_lsn &&
-      !(has_gap && outbox_limit_->ignores_end_lsn))
+  if (outbox_limit_ && !outbox_limit_->ignores_end_lsn && position >= outbox_limit_->end_lsn)
     return {};
+  const bool has_gap = archive_reader_->has_wal_after(position);
   if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
       last_commit_at_us == 0 ? "it adds no commit to this backup"
