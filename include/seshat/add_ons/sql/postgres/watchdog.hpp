@@ -122,14 +122,14 @@ class SessionWatchdog {
         AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
       OR locktype = 'object' AND classid = 'pg_database'::regclass
         AND NOT pg_has_role(usesysid, (SELECT datdba FROM pg_database WHERE oid = objid), 'MEMBER')))sql";
-  // Ends all but the twelve newest logins that wait for a lock on their database or its catalogs. Such a
-  // login does not notice that its client has left, and so keeps a connection that the node has given
-  // to another. Before PostgreSQL 18, it has no statistics yet. The up to eight workers of parallel
-  // queries look the same, and stay below this number.
+  // Ends the oldest logins that wait for a lock, if they take more than half of all connections. That
+  // is more than the node admits, so their clients have left, which a waiting login does not notice.
+  // Before PostgreSQL 18, a login has no statistics yet.
   static constexpr std::string_view kEndWaitingLoginsQuery = R"sql(
     SELECT pg_terminate_backend(pid) FROM (
       SELECT pid FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
-      WHERE NOT granted AND (backend_start IS NULL OR state = 'starting') ORDER BY waitstart DESC OFFSET 12) AS logins)sql";
+      WHERE NOT granted AND (backend_start IS NULL OR state = 'starting')
+      ORDER BY waitstart DESC OFFSET current_setting('max_connections')::int / 2) AS logins)sql";
   static constexpr std::string_view kTopLockHolderQuery = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";
