@@ -382,7 +382,7 @@ inline void Driver::work() {
   // A callback may add requests. Those wait for the next call.
   for (auto count = open_.waiting.size(); count > 0 && can_start_request(); --count)
     start(open_.take_waiting());
-  pace_.on_started(now(), unapplied_count());
+  pace_.on_started(now(), unapplied_count(), raft_.is_leader() && !open_.waiting.empty());
   record_identity();
   if (change_) continue_member_change();
   if (const std::optional<Reply> reply = leader_change_ ? continue_leader_change() : std::nullopt)

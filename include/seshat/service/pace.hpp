@@ -4,6 +4,12 @@
 // A command that is in the log will run, however late. So the leader starts only as many requests as
 // its state machine can finish soon. The others wait outside of the log, where they can still be refused.
 //
+// The window of started requests has two limits:
+//   capacity   how many commands like the last ones the state machine runs in kMaxBacklogMs
+//   ramp       grows in steps, because the next commands may be slower. It takes a step after each
+//              sample. A sample needs a commit, so the ramp also grows while a commit takes long,
+//              unless slow commands are expected.
+//
 // Threads: none inside.
 #ifndef SESHAT_SERVICE_PACE_HPP
 #define SESHAT_SERVICE_PACE_HPP
@@ -25,18 +31,25 @@ class Pace {
   // `request_count` is the number of the job's entries. It is 0 for queries, save() and load().
   void on_job_done(std::uint64_t now_ms, std::size_t request_count) {
     --job_count_;
-    if (request_count != 0) sample_ms_ += now_ms - job_began_at_ms_;
+    const std::uint64_t command_ms = request_count == 0 ? 0 : now_ms - job_began_at_ms_;
+    if (command_ms >= kMaxSampleMs) on_slow_command(now_ms);
+    sample_ms_ += command_ms;
     sample_count_ += request_count;
     job_began_at_ms_ = now_ms;
-    if (sample_count_ >= window_ || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
+    if (sample_count_ >= window() || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
   }
   // Call this after starting commands. Those of an earlier burst say little about the next one.
-  void on_started(std::uint64_t now_ms, std::size_t started_count) {
-    if (started_count == 0) begin_sample(now_ms);
+  void on_started(std::uint64_t now_ms, std::size_t started_count, bool do_more_wait) {
+    if (started_count == 0) begin_sample();
     peak_count_ = std::max(peak_count_, started_count);
-    if (2 * started_count >= window_) last_used_at_ms_ = now_ms;
+    if (2 * started_count >= window()) last_used_at_ms_ = now_ms;
     if (now_ms - last_used_at_ms_ >= kMaxBacklogMs)
-      window_ = std::max(std::min(window_, kFirstWindow), 2 * started_count);
+      ramp_ = std::max(std::min(window(), kFirstWindow), 2 * started_count);
+    if (!do_more_wait || is_busy() || started_count < window() || now_ms < expects_slow_until_ms_)
+      ramp_held_since_ms_ = now_ms;
+    if (now_ms - ramp_held_since_ms_ < kMaxRampStepMs) return;
+    ramp_ = std::min(2 * ramp_, kMaxWindow);
+    ramp_held_since_ms_ = now_ms;
   }
 
   [[nodiscard]] bool is_busy() const { return job_count_ != 0; }
@@ -49,35 +62,46 @@ class Pace {
   }
   // Returns whether one more request may start, beside `started_count` that have not run yet.
   [[nodiscard]] bool has_room(std::uint64_t now_ms, std::size_t started_count) const {
-    return started_count < window_ && !is_stalled(now_ms);
+    return started_count < window() && !is_stalled(now_ms);
   }
 
  private:
   static constexpr std::size_t kFirstWindow = 32;
   static constexpr std::size_t kMaxWindow = 10'000;
+  static constexpr std::uint64_t kMinSampleMs = 10;  // a shorter sample sets no limit
   static constexpr std::uint64_t kMaxSampleMs = 100;
+  static constexpr std::uint64_t kSlowMemoryMs = 5'000;
+  // Nine of these steps reach kMaxWindow. That leaves time for two commits before a request times out.
+  static constexpr std::uint64_t kMaxRampStepMs = 175;
 
-  void begin_sample(std::uint64_t now_ms) {
-    sample_count_ = peak_count_ = sample_ms_ = 0;
-    sample_began_at_ms_ = now_ms;
+  // Returns how many commands may have started without having run.
+  [[nodiscard]] std::size_t window() const { return std::min(capacity_, ramp_); }
+  // One slow command may be an exception. After two, more are likely.
+  void on_slow_command(std::uint64_t now_ms) {
+    if (now_ms < remembers_slow_until_ms_) expects_slow_until_ms_ = now_ms + kSlowMemoryMs;
+    remembers_slow_until_ms_ = now_ms + kSlowMemoryMs;
   }
-  // The next commands may be slower, so the window grows in steps. They are small after slow commands,
-  // because the next slow one may be near. But each step takes a commit. If commits are slow, the
-  // waiting commands would time out during the steps.
+  void begin_sample() { sample_count_ = peak_count_ = sample_ms_ = 0; }
+  // The ramp's steps are small after slow commands, because the next slow one may be near.
   void end_sample(std::uint64_t now_ms) {
-    const bool are_steps_slow =
-        peak_count_ >= window_ && now_ms - sample_began_at_ms_ >= kMaxBacklogMs / 2;
-    std::size_t limit = std::clamp(4 * peak_count_, kFirstWindow, kMaxWindow);
-    if (window_ < kFirstWindow) limit = window_ + (window_ + 1) / 2;
-    if (are_steps_slow) limit = kMaxWindow;
-    window_ = std::clamp<std::size_t>(
-        sample_count_ * kMaxBacklogMs / std::max<std::uint64_t>(sample_ms_, 1), 1, limit);
+    ramp_ = ramp_ < kFirstWindow
+                ? ramp_ + (ramp_ + 1) / 2
+                : std::clamp(std::max(ramp_, 4 * peak_count_), kFirstWindow, kMaxWindow);
+    capacity_ = sample_ms_ < kMinSampleMs
+                    ? kMaxWindow
+                    : std::max<std::size_t>(sample_count_ * kMaxBacklogMs / sample_ms_, 1);
+    ramp_ = std::min(ramp_, capacity_);
     last_used_at_ms_ = now_ms;
-    begin_sample(now_ms);
+    begin_sample();
   }
 
-  std::size_t window_ = kFirstWindow;  // how many commands may have started without having run
-  std::uint64_t last_used_at_ms_ = 0;  // a window shrinks if half of it stays free
+  std::size_t capacity_ = kMaxWindow;
+  std::size_t ramp_ = kFirstWindow;
+  std::uint64_t ramp_held_since_ms_ =
+      0;                               // commands have waited for an idle state machine since then
+  std::uint64_t last_used_at_ms_ = 0;  // the ramp falls back if half of the window stays free
+  std::uint64_t remembers_slow_until_ms_ = 0;
+  std::uint64_t expects_slow_until_ms_ = 0;
   std::size_t job_count_ = 0;
   std::uint64_t job_began_at_ms_ = 0;
 
@@ -85,7 +109,6 @@ class Pace {
   std::size_t sample_count_ = 0;
   std::uint64_t sample_ms_ = 0;
   std::size_t peak_count_ = 0;
-  std::uint64_t sample_began_at_ms_ = 0;
 };
 
 }  // namespace seshat::service

@@ -394,11 +394,16 @@ TEST_CASE("a slow state machine refuses commands that it can't run in time", "[s
 
 TEST_CASE("a few slow commands among fast ones let no command run and time out", "[service]") {
   Member member(1, {{1, "a"}}, make_journal);
+  const std::uint64_t sync_ms = GENERATE(25, 150, 300, 600);
+  CAPTURE(sync_ms);
   std::size_t applied_count = 0, timeout_count = 0, open_count = 0;
   journal_of(member).on_apply = [&] {
     if (++applied_count % 10 != 0) return;
     for (int i = 0; i < 24; ++i) member.tick();
   };
+  member.run_for(1'000);
+  for (int i = 0; i < 20; ++i, member.run_for(100))
+    member.driver->propose("x", [](const Reply&) {});
   while (member.now_ms < 60'000) {
     for (std::size_t count = 150 - std::exchange(open_count, 150); count > 0; --count) {
       member.driver->propose("x", [&](const Reply& reply) {
@@ -406,30 +411,34 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
         timeout_count += !reply && reply.error().may_have_run ? 1 : 0;
       });
     }
-    member.run_for(Driver::kTickMs);
+    for (const auto thread : {Member::kLoop, Member::kMachine}) member.run(thread);
+    if (member.now_ms % sync_ms == 0) member.run(Member::kDisk);
+    member.tick();
   }
   CHECK(timeout_count == 0);
-  CHECK(applied_count > 500);
+  CHECK(applied_count > (sync_ms == 25 ? 500 : 100));
 }
 
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
+  const auto [sync_ms, command_count, follows_slow_command] = GENERATE(table<int, int, bool>(
+      {{800, 5'000, false}, {800, 5'000, true}, {1'500, 9'000, false}, {2'200, 9'000, false}}));
+  CAPTURE(sync_ms, command_count, follows_slow_command);
   Group group;
   Member& leader = group.settle();
-  const bool follows_slow_command = GENERATE(false, true);
   if (follows_slow_command) {
     leader.stalled_until_ms[Member::kMachine] = leader.now_ms + 3'000;
     REQUIRE(group.propose(leader, "slow"));
   }
-  std::size_t success_count = 0;
-  for (int i = 0; i < 5'000; ++i)
+  int success_count = 0;
+  for (int i = 0; i < command_count; ++i)
     leader.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
-  for (int i = 1; i < 240; ++i, group.step()) {
+  for (int ms = 25; ms < 6'000; ms += 25, group.step()) {
     for (Member& member : group.members) {
       member.stalled_until_ms[Member::kDisk] = kForEver;
-      if (i % 32 == 0) member.run(Member::kDisk);
+      if (ms % sync_ms == 0) member.run(Member::kDisk);
     }
   }
-  CHECK(success_count == 5'000);
+  CHECK(success_count == command_count);
 }
 
 TEST_CASE("slow queries and slow commands share the state machine", "[service]") {
