@@ -53,9 +53,6 @@ class SessionWatchdog {
     if (end_sessions(kLoginBlockersQuery, "it waits for a lock that stops all logins")) return true;
     next_session_check_at_ms_ = clock_.now_ms() + 1'000;
     drop_disk_filling_slots();
-    if (const auto logins = run_query(kEndWaitingLoginsQuery); logins && !logins->empty())
-      logger_.warn("ends SQL logins, because too many wait for a locked database",
-                   {{"count", logins->size()}});
     end_sessions(kLockHoardersQuery,
                  "its user takes most of the lock table (max_locks_per_transaction)");
     end_sessions(kSessionsBlockingSeshatQuery, "it holds a lock that the node needs");
@@ -122,14 +119,6 @@ class SessionWatchdog {
         AND database IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
       OR locktype = 'object' AND classid = 'pg_database'::regclass
         AND NOT pg_has_role(usesysid, (SELECT datdba FROM pg_database WHERE oid = objid), 'MEMBER')))sql";
-  // Ends the oldest logins that wait for a lock, if they take more than half of all connections. That
-  // is more than the node admits, so their clients have left, which a waiting login does not notice.
-  // Before PostgreSQL 18, a login has no statistics yet.
-  static constexpr std::string_view kEndWaitingLoginsQuery = R"sql(
-    SELECT pg_terminate_backend(pid) FROM (
-      SELECT pid FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
-      WHERE NOT granted AND (backend_start IS NULL OR state = 'starting')
-      ORDER BY waitstart DESC OFFSET current_setting('max_connections')::int / 2) AS logins)sql";
   static constexpr std::string_view kTopLockHolderQuery = R"sql(
     SELECT pid FROM pg_lock_status() WHERE pid <> pg_backend_pid() GROUP BY pid
     HAVING count(*) > current_setting('max_locks_per_transaction')::int ORDER BY count(*) DESC LIMIT 1)sql";

@@ -103,8 +103,7 @@ class Session {
     client_pipe_->half_close();
     abort();
     // Stop counting this session towards sql.max_connections.
-    if (user_holding_connection_slot_)
-      environment_.login_authorizer.release_connection_slot(*user_holding_connection_slot_);
+    if (has_connection_slot_) environment_.login_authorizer.release_connection_slot(user_name());
   }
 
   // Ends the session if its PostgreSQL server has changed role, for example if the server is no
@@ -152,7 +151,11 @@ class Session {
     return false;
   }
 
-  [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
+  // Disconnects the client. The session ends when PostgreSQL has answered its login.
+  void disconnect_client() { connection_.client_pipe->close(); }
+
+  // Returns whether the session counts towards sql.max_connections.
+  [[nodiscard]] bool has_connection_slot() const { return has_connection_slot_; }
   // Returns whether the client has logged in through the replica port.
   [[nodiscard]] bool is_replica_port_client() const {
     return connection_.endpoint_kind == EndpointKind::kReplicaPort && has_logged_in_;
@@ -218,6 +221,8 @@ class Session {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
            connection_.endpoint_kind == EndpointKind::kReplicaPort;
   }
+  // PostgreSQL truncates names to 63 bytes.
+  [[nodiscard]] std::string user_name() { return first_packet_.parameters["user"].substr(0, 63); }
   void set_disconnect_deadline(std::uint64_t deadline_ms) {
     const std::lock_guard lock(mutex_);
     if (!has_ended_) disconnect_deadline_ms_ = deadline_ms;
@@ -238,7 +243,8 @@ class Session {
   [[nodiscard]] MaybeFatalError serve_client();
   [[nodiscard]] MaybeFatalError pause_outbox_for_backup();
   [[nodiscard]] MaybeFatalError log_in();
-  // Checks that the logged-in user may connect, and reserves a connection slot for the user.
+  [[nodiscard]] MaybeFatalError acquire_connection_slot();
+  // Checks that the logged-in user may connect.
   [[nodiscard]] MaybeFatalError authorize();
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeFatalError relay_until_closed();
@@ -279,8 +285,7 @@ class Session {
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
-  // The user in whose name this session holds a connection slot, if any.
-  std::optional<std::string> user_holding_connection_slot_;
+  std::atomic<bool> has_connection_slot_{false};
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
   // Whether the database has Seshat's schema. kNeeded: the current request names one of its functions.
@@ -375,7 +380,7 @@ inline Session::MaybeFatalError Session::pause_outbox_for_backup() {
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
 // checks the password, and this node answers the queries.
 inline Session::MaybeFatalError Session::serve_client() {
-  const std::string user = first_packet_.parameters["user"].substr(0, 63);
+  const std::string user = user_name();
   const std::string database = first_packet_.parameters["database"].substr(0, 63);
   MaybeFatalError fatal_error =
       server_route_ == ServerRoute::kTunnel ? std::nullopt : prepare_startup_parameters();
@@ -563,12 +568,18 @@ inline Session::MaybeFatalError Session::forward_cancel_request() {
 
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
+//
+// After the password check, a login can wait for a lock of its database, and does not notice if its
+// client leaves. So it takes its slot before that check, and keeps it until PostgreSQL answers.
 inline Session::MaybeFatalError Session::log_in() {
   postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
   postgres::PgMessageReader client_reader(*client_pipe_, kMaxLoginMessageBytes,
                                           std::exchange(unprocessed_input_, {}));
   const bool needs_password = server_route_ != ServerRoute::kTunnel &&
                               first_packet_.parameters["user"] != postgres::kPasswordlessLocalRole;
+  if (server_route_ != ServerRoute::kTunnel && !needs_password) {
+    if (MaybeFatalError refusal = acquire_connection_slot()) return refusal;
+  }
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent_messages;
@@ -593,6 +604,9 @@ inline Session::MaybeFatalError Session::log_in() {
     was_password_requested = true;
     if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_reader.read_next())
       return std::nullopt;
+    if (pid_or_auth_code == 11) {  // the client has sent the proof of its password
+      if (MaybeFatalError refusal = acquire_connection_slot()) return refusal;
+    }
     (void)server_pipe_->write(client_reader.encoded_message());
   }
   if (MaybeFatalError fatal_error = authorize()) return fatal_error;
@@ -607,19 +621,21 @@ inline Session::MaybeFatalError Session::log_in() {
   return std::nullopt;
 }
 
+inline Session::MaybeFatalError Session::acquire_connection_slot() {
+  has_connection_slot_ =
+      has_connection_slot_ || environment_.login_authorizer.try_acquire_connection_slot(
+                                  user_name(), server_route_ == ServerRoute::kTunnel);
+  if (has_connection_slot_) return std::nullopt;
+  return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
+}
+
 inline Session::MaybeFatalError Session::authorize() {
-  // PostgreSQL truncates names to 63 bytes.
-  const std::string user = first_packet_.parameters["user"].substr(0, 63);
+  // The leader has done the other checks for a tunnel.
+  if (server_route_ == ServerRoute::kTunnel) return acquire_connection_slot();
+  const std::string user = user_name();
   const Result<LoginAuthorizer::SessionRights> rights =
-      server_route_ == ServerRoute::kTunnel
-          ? LoginAuthorizer::SessionRights{.may_use_spare_slot = true}
-          : environment_.login_authorizer.query_session_rights(backend_pid_);
+      environment_.login_authorizer.query_session_rights(backend_pid_);
   if (!rights) return make_cannot_connect_error(rights.error().text);
-  if (!environment_.login_authorizer.try_acquire_connection_slot(user, rights->may_use_spare_slot))
-    return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
-  user_holding_connection_slot_ = user;
-  if (server_route_ == ServerRoute::kTunnel)
-    return std::nullopt;  // the leader has done the checks below
   if (rights->is_superuser && environment_.config.sql.admin_password.empty())
     return FatalError{"28000", "a superuser may log in only if all nodes have sql.admin_password"};
   if (!rights->refusal.empty())
