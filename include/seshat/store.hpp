@@ -382,17 +382,16 @@ class Store final : public Storage {
                               const AwaitedEntries& awaited) {
     Stopwatch stopwatch;
     group.last_batch_changed_bytes = 0;
-    // A quick batch needs no permit, so it never waits for the slow entries of other shards.
-    std::optional<std::vector<Outcome>> quick_outcomes;
-    if (group.may_be_quick.exchange(false))
-      quick_outcomes = group.try_apply_in_memory(entries, awaited);
-    std::unique_lock apply_permit(concurrent_apply_limit_, std::defer_lock);
-    if (!quick_outcomes && group.kind == GroupKind::kData) apply_permit.lock();
-    if (!quick_outcomes) stopwatch = {};
-    Result<std::vector<Outcome>> outcomes =
-        quick_outcomes ? *std::move(quick_outcomes)
-                       : group.apply_with_disk_reads(entries, awaited, key_lookup_pool_);
-    apply_permit = {};
+    Result<std::vector<Outcome>> outcomes = [&]() -> Result<std::vector<Outcome>> {
+      // A quick batch needs no permit, so it never waits for the slow entries of other shards.
+      if (group.may_be_quick.exchange(false)) {
+        if (auto quick = group.try_apply_in_memory(entries, awaited)) return *std::move(quick);
+      }
+      std::unique_lock permit(concurrent_apply_limit_, std::defer_lock);
+      if (group.kind == GroupKind::kData) permit.lock();
+      stopwatch = {};
+      return group.apply_with_disk_reads(entries, awaited, key_lookup_pool_);
+    }();
     // Shrink the caches if the changes are large. They exist in 3 copies: in the batch, the write
     // buffer and the row cache.
     cache_resizer_.make_room_for_write(group.last_batch_changed_bytes, 3);

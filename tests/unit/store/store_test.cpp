@@ -755,20 +755,27 @@ TEST_CASE("a full disk is noticed before it is full", "[store]") {
 
 // ---- RocksDB, as this store relies on it --------------------------------------------------------------------
 
+// Opens RocksDB with the store's options. The caller destroys the `handles`.
+std::unique_ptr<rocksdb::DB> open_rocksdb(rocksdb::Env* env,
+                                          std::vector<rocksdb::ColumnFamilyHandle*>& handles) {
+  const StoreOptions options = options_for("/db", env);
+  rocksdb::DBOptions db_options = store_detail::make_db_options(options);
+  db_options.create_if_missing = db_options.create_missing_column_families = true;
+  std::unique_ptr<rocksdb::DB> db;
+  const auto open = [&](auto* opened) {
+    return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
+  };
+  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
+  return db;
+}
+
 TEST_CASE("the sequence number never goes back over restarts", "[store]") {
   MemoryDisk disk;
   const auto env = disk.env();
-  const StoreOptions options = options_for("/db", env.get());
   std::uint64_t last = 0;
   for (int life = 0; life < 8; ++life) {
-    rocksdb::DBOptions db_options = store_detail::make_db_options(options);
-    db_options.create_if_missing = db_options.create_missing_column_families = true;
     std::vector<rocksdb::ColumnFamilyHandle*> handles;
-    std::unique_ptr<rocksdb::DB> db;
-    const auto open = [&](auto* opened) {
-      return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
-    };
-    REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
+    const auto db = open_rocksdb(env.get(), handles);
     CHECK(db->GetLatestSequenceNumber() == last);
     // Lives without writes, with deletes alone, with flushes and compactions, and with an empty WAL.
     auto* family = handles[store_detail::kFirstShardLog];
@@ -787,15 +794,8 @@ TEST_CASE("the sequence number never goes back over restarts", "[store]") {
 TEST_CASE("only the tables of level 0 have a whole Bloom filter", "[store]") {
   MemoryDisk disk;
   const auto env = disk.env();
-  const StoreOptions options = options_for("/db", env.get());
-  rocksdb::DBOptions db_options = store_detail::make_db_options(options);
-  db_options.create_if_missing = db_options.create_missing_column_families = true;
   std::vector<rocksdb::ColumnFamilyHandle*> handles;
-  std::unique_ptr<rocksdb::DB> db;
-  const auto open = [&](auto* opened) {
-    return rocksdb::DB::Open(db_options, "/db", fixed_families(options), &handles, opened);
-  };
-  REQUIRE(store_detail::open_db_into_unique_ptr(db, open).ok());
+  const auto db = open_rocksdb(env.get(), handles);
   auto* data = handles[store_detail::kFirstShardData];
   const auto count_tables_with = [&](const char* block_name) {
     std::vector<rocksdb::LiveFileMetaData> tables;
