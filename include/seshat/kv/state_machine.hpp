@@ -155,6 +155,8 @@ class KeyValueStateMachine final : public StateMachine {
   // Applies one entry, and adds its memory and work to `cost`.
   [[nodiscard]] Result<Outcome> apply_entry(Batch& batch, const raft::Entry& entry,
                                             const ApplyOptions& options, BatchCost& cost);
+  [[nodiscard]] Result<Outcome> apply_decoded_entry(Batch& batch, const raft::Entry& entry,
+                                                    const ApplyOptions& options, BatchCost& cost);
   // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is
   // applied on the event loop. `is_first_in_batch` means that the entry is the first of its batch.
   [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
@@ -410,6 +412,14 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
   state_.cluster_version = decoded_operation_.cluster_version =
       std::max(state_.cluster_version, decoded_operation_.cluster_version);
   if (is_too_old(state_.cluster_version)) return Error{old_rules_problem(state_.cluster_version)};
+  return apply_decoded_entry(batch, entry, options, cost);
+}
+
+// Each `return` names `outcome`, so that the compiler need not move it.
+inline Result<Outcome> KeyValueStateMachine::apply_decoded_entry(Batch& batch,
+                                                                 const raft::Entry& entry,
+                                                                 const ApplyOptions& options,
+                                                                 BatchCost& cost) {
   const std::string_view payload = detail::entry_payload(entry);
   const bool has_stored_access_state = access_state_writer_->version != 0;
   const bool is_recording_key_move =
@@ -441,11 +451,12 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
     append_to_event_streams(keyspace);
   if (keyspace.feed() != nullptr && outcome && outcome->kind != Outcome::Kind::kLimitExceeded)
     append_to_feed(keyspace);
-  if (keyspace.is_over_budget()) {
-    if (options.must_finish_quickly) return detail::too_slow_for_event_loop_error();
+  if (keyspace.is_over_budget() && options.must_finish_quickly) {
+    outcome = detail::too_slow_for_event_loop_error();
+  } else if (keyspace.is_over_budget()) {
     outcome = Outcome{Outcome::Kind::kLimitExceeded, 0, {}};
   } else if (keyspace.failed()) {
-    return Error{"the disk failed"};
+    outcome = Error{"the disk failed"};
   }
   if (!outcome) return outcome;
   if (is_origin_awaited) outcome->origin = decoded_operation_.origin;
@@ -458,8 +469,10 @@ inline Result<Outcome> KeyValueStateMachine::apply_entry(Batch& batch, const raf
       peak_entry_written_bytes_ = keyspace.written_bytes();
   }
   add_entry_cost(keyspace, *outcome, options, cost);
-  if (options.must_finish_quickly && cost.must_end_batch)
-    return detail::too_slow_for_event_loop_error();
+  if (options.must_finish_quickly && cost.must_end_batch) {
+    outcome = detail::too_slow_for_event_loop_error();
+    return outcome;
+  }
   earliest_expiry_in_batch_ms_ =
       std::min(earliest_expiry_in_batch_ms_, keyspace.earliest_new_expiry_ms());
   if (keyspace.new_expiry_count() != 0) new_expiry_count_ += keyspace.new_expiry_count();
