@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import socket
+import struct
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -69,10 +70,13 @@ def check_log(node, shop):
 
 def check_hoarders(node, app, shop):
     with contextlib.ExitStack() as stack:
-        for _ in range(120):
+        for number in range(120):
             silent = stack.enter_context(socket.create_connection((HOST, node.sql_port), 10, ("127.0.0.2", 0)))
-            silent.sendall(startup("user", "nobody"))
-            same(silent.recv(1), b"R")
+            silent.sendall(startup("user", f"nobody{number}"))
+            same(silent.recv(1000)[:1], b"R")
+            for answer in [b"SCRAM-SHA-256\0\xff\xff\xff\xff", b"n,,n=,r=nonce"][: number % 3]:  # all but the proof
+                silent.sendall(b"p" + struct.pack("!I", len(answer) + 4) + answer)
+                same(silent.recv(1000)[:1], b"R")
         node.sql("SELECT", **app)
     with contextlib.closing(node.connect(**shop)) as hoarder:
         hoarder.cursor().execute(f"ALTER ROLE shop PASSWORD '{PASSWORD}'")  # every process forgets who is a superuser
@@ -104,6 +108,19 @@ def test_logins_that_wait_for_a_locked_database_leave_room_for_others(start_clus
         contains(refusal(node, "SELECT", **shop), "too many SQL connections")
         node.sql("SELECT", **web)
     require(lambda: node.try_sql("SELECT", **shop), "the logins end with the lock")
+
+
+@pytest.mark.waits
+def test_a_session_ends_when_its_reply_cannot_be_sent(start_cluster):
+    node = start_cluster(1).primary()
+    count = lambda: node.superuser("SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'DO %pg_sleep%'")[0][0]  # noqa: E731
+    query = b"DO $$ BEGIN PERFORM pg_advisory_lock(1); RAISE NOTICE ''; PERFORM pg_sleep(3600); END $$\0"
+    with contextlib.closing(node.connect()) as holder, socket.create_connection((HOST, node.sql_port), 10) as client:
+        holder.cursor().execute("SELECT pg_advisory_lock(1)")  # delays the notice until the client has left
+        client.sendall(startup("user", "app", "client_connection_check_interval", "0") + b"Q" + struct.pack("!I", len(query) + 4) + query)
+        require(count, "the query runs")
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    require(lambda: count() == 0, "the query has ended with its client", 20)
 
 
 @pytest.mark.long

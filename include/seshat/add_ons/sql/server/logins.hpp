@@ -61,6 +61,10 @@ class LoginAuthorizer {
     return SessionRights{postgres::parse_uint_or_zero(row->at(0)), row->at(1) == "t",
                          row->at(2) == "t", row->at(3)};
   }
+  void terminate_session(std::uint64_t pid) {
+    (void)query_row("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(" +
+                    std::to_string(pid) + ")");
+  }
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
   // user from locking out all others. To get one, a user must have fewer than two connections, and

@@ -604,7 +604,8 @@ inline Session::MaybeFatalError Session::log_in() {
     was_password_requested = true;
     if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_reader.read_next())
       return std::nullopt;
-    if (pid_or_auth_code == 11) {  // the client has sent the proof of its password
+    // The answer to a challenge is the proof of the password. An empty one only asks the client to begin.
+    if (pid_or_auth_code == 11 && server_reader.body().size() > 4) {
       if (MaybeFatalError refusal = acquire_connection_slot()) return refusal;
     }
     (void)server_pipe_->write(client_reader.encoded_message());
@@ -626,7 +627,7 @@ inline Session::MaybeFatalError Session::acquire_connection_slot() {
       has_connection_slot_ || environment_.login_authorizer.try_acquire_connection_slot(
                                   user_name(), server_route_ == ServerRoute::kTunnel);
   if (has_connection_slot_) return std::nullopt;
-  return FatalError{"53300", "this node has too many SQL connections (sql.max_connections)"};
+  return FatalError{"53300", "too many SQL connections (sql.max_connections)"};
 }
 
 inline Session::MaybeFatalError Session::authorize() {
@@ -703,7 +704,11 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
                [this](std::string_view&) { return await_request_approved(); }},
               {std::bind_front(&Session::try_approve_replies, this),
                std::bind_front(&Session::await_replies_approved, this)});
-  relay.run(unprocessed_input_, [this] {
+  relay.run(unprocessed_input_, [&] {
+    // PostgreSQL ends a session whose reply can't be sent. Otherwise it would run on without a slot.
+    if (relay.has_lost_reply() && backend_pid_ != 0 && server_route_ != ServerRoute::kTunnel &&
+        !has_ended_)
+      environment_.login_authorizer.terminate_session(backend_pid_);
     if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
       if (is_drained_)
         error_to_send_on_close_ = {"57P01",

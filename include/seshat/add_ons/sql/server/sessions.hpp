@@ -237,8 +237,7 @@ inline void SessionRegistry::start_session(Session::NewConnection connection) {
     (void)client->write(
         is_closed_ ? pgwire::encode_error_or_notice("FATAL", "57P03", "this node is stopping")
                    : pgwire::encode_error_or_notice(
-                         "FATAL", "53300",
-                         "this node has too many SQL connections (sql.max_connections)"));
+                         "FATAL", "53300", "too many SQL connections (sql.max_connections)"));
     client->close();
   };
   const std::lock_guard lock(mutex_);
