@@ -4,9 +4,11 @@ import contextlib
 import os
 import re
 import signal
+import subprocess
 
 import pytest
-from nodes import SESHAT, Node, ask, await_writer, founders, newest_cluster_version
+from nodes import HOST, SESHAT, Node, ask, await_writer, founders, newest_cluster_version
+from ports import free_port
 from resp import Connection
 from waiting import eventually
 
@@ -133,3 +135,18 @@ def test_a_cluster_with_an_older_version_is_refused_until_the_advice_was_followe
     restart(node, SESHAT)
     await_version([node], newest_cluster_version())
     assert has_the_old_write(await_writer([node]))
+
+
+@with_last_release
+def test_doctor_names_what_the_upgrade_changes_for_a_running_node(folder, cleanup):
+    flags = "--applications", "--storage.row_cache_mb=64", "--sql.enabled=true", f"--sql.addr={HOST}:{free_port()}"
+    node = await_writer([cleanup.enter_context(Node(1, folder, *flags, program=LAST_RELEASE))])
+    assert eventually(lambda: ask(node.port, "SESHAT.SQL", "OPERATOR", "ops", "for-tests")[0] == "$", 60)
+    await_version([node], "1.2")
+    for command in ("ACL", "SETUSER", "web", "+@all", "-@dangerous"), ("SENTINEL", "MASTERS"), ("CLUSTER", "SLOTS"):
+        assert ask(node.port, *command)[0] != "-"
+    report = subprocess.run([SESHAT, "doctor", *node.command[1:]], capture_output=True, text=True, check=True).stdout
+    warnings = "".join(line for line in report.splitlines() if line.startswith("WARNING"))
+    for subject in "storage.row_cache_mb", "clients of Redis Cluster", "the user web", "the SQL operator ops", "`seshat sql`":
+        assert subject in warnings, report
+    assert node.stop(signal.SIGTERM) == 0

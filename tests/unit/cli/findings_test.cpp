@@ -5,6 +5,7 @@
 #include <string_view>
 #include <vector>
 
+#include "seshat/add_ons/cli/upgrade_findings.hpp"
 #include "support/catch.hpp"
 
 namespace seshat::findings_test {
@@ -193,6 +194,29 @@ TEST_CASE("what other nodes say about this one is found", "[cli][doctor]") {
   CHECK_THAT(
       said("active", "00000000000000cd"),
       StartsWith("PROBLEM  node 2 at node-2:7379 says that node 1 had another data directory"));
+}
+
+TEST_CASE("a node of 1.2 hears only of the changes that concern it", "[cli][doctor]") {
+  cli::OldNodeReplies node{"seshat_version:1.2.0\r\nraft_cluster_version:1.2\r\nraft_shards:1\r\n",
+                           {"user web on +@all -@dangerous", "user backups on -@all +seshat.backup",
+                            "user ready on +@all -@dangerous +sentinel"}};
+  Config config;
+  CHECK(cli::diagnose(node, config).size() == 1);  // there is a way back
+  config.client.mode = ServerMode::kStandalone;
+  CHECK_THAT(shown(cli::diagnose(node, config)), StartsWith("WARNING  in 2.0, the user backups ") &&
+                                                     ContainsSubstring("note     2.0 refuses") &&
+                                                     !ContainsSubstring("user web"));
+  node.info += "cmdstat_cluster|slots:calls=1\r\ncmdstat_sentinel|masters:calls=1\r\n";
+  CHECK_THAT(shown(cli::diagnose(node, config)),
+             StartsWith("WARNING  2.0 refuses") && ContainsSubstring("ACL SETUSER web +sentinel") &&
+                 !ContainsSubstring("user ready"));
+  config.client.cluster_port_offset = 100;
+  config.sql.enabled = true;
+  config.sql.admin_password = "5 \xc2\xb5s";
+  CHECK_THAT(shown(cli::diagnose(node, config)),
+             ContainsSubstring("SCRAM hash") && !ContainsSubstring("2.0 refuses"));
+  node.info = "seshat_version:1.2.0\r\nraft_cluster_version:1.1\r\n";
+  CHECK_THAT(shown(cli::diagnose(node, config)), StartsWith("PROBLEM  this program upgrades only"));
 }
 
 }  // namespace seshat::findings_test

@@ -5,6 +5,7 @@
 //   the node's own flags ──> settings, certificates
 //                        ──> disk, open files, clock, ports        this machine
 //                        ──> data directory                        if the node does not run
+//                        ──> what an upgrade changes               if it runs an older release
 //                        ──> the other nodes                       reachability, membership
 //                                     └──> Findings (cli/findings.hpp), the worst first
 //
@@ -45,6 +46,7 @@
 #include "seshat/add_ons/cli/client.hpp"
 #include "seshat/add_ons/cli/findings.hpp"
 #include "seshat/add_ons/cli/options.hpp"
+#include "seshat/add_ons/cli/upgrade_findings.hpp"
 #include "seshat/add_ons/sql/postgres/installation.hpp"
 #include "seshat/add_ons/sql/postgres/settings_check.hpp"
 #include "seshat/base/process.hpp"
@@ -167,6 +169,7 @@ class Doctor {
     is_node_running_ = !is_data_dir_access_denied_ && is_data_dir_locked(config_.node.data_dir);
     check_settings();
     check_data_dir();
+    if (is_node_running_) check_upgrade();
     check_ports();
     check_postgres();
     if (!is_data_unreadable_) check_peers();  // only the data knows the members
@@ -247,11 +250,41 @@ class Doctor {
     add_findings(diagnose(node_summary, config_));
     is_data_unreadable_ = !node_summary;
     if (!node_summary) return;
+    if (is_older_release(node_summary->identity.last_writer_version))
+      findings_.push_back({Severity::kNote, "the node's clients and users were not checked",
+                           "before the upgrade, also run this command while the old program runs"});
     local_node_.cluster_id = node_summary->identity.cluster_id;
     local_node_.incarnation = node_summary->identity.incarnation;
     local_node_.is_joining = node_summary->identity.origin.has_join_address() &&
                              node_summary->identity.cluster_id.empty();
     members_ = node_summary->membership.members;
+  }
+
+  [[nodiscard]] static bool is_older_release(std::string_view version) {
+    return is_older_version(version, kVersion) && !have_same_formats(version, kVersion);
+  }
+  void check_upgrade() {
+    const std::string& addr = config_.node.client_addr;
+    const Result<resp::Value> info = send_request(addr, {"INFO", "everything"});
+    if (!info) return report_unchecked_upgrade(info.error());
+    OldNodeReplies node{info->text};
+    if (!is_older_release(node.field("seshat_version"))) return;
+    const Result<resp::Value> acl_list = send_request(addr, {"ACL", "LIST"});
+    const Result<resp::Value> sql_users =
+        config_.sql.enabled ? send_request(addr, {"SESHAT.SQL", "USERS"}) : resp::Value{};
+    if (!acl_list || !sql_users)
+      return report_unchecked_upgrade(acl_list ? sql_users.error() : acl_list.error());
+    for (const resp::Value& line : acl_list->elements) node.acl_list.push_back(line.text);
+    for (const resp::Value& user : sql_users->elements) {
+      if (detail::field_as_text(user, "kind") == "operator")
+        node.sql_operators.push_back(detail::field_as_text(user, "name"));
+    }
+    completed_checks_.emplace_back("what the upgrade changes for this node (docs/upgrade.md)");
+    add_findings(diagnose(node, config_));
+  }
+  void report_unchecked_upgrade(const Error& error) {
+    findings_.push_back(
+        {Severity::kWarning, "what an upgrade would change was not checked: " + error.text});
   }
 
   void check_postgres() {

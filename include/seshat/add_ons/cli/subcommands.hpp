@@ -310,8 +310,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "\n"
          "It checks settings and certificates, the disk, the limit of open files, clocks, ports,\n"
          "the data directory, and the other nodes. Before an upgrade, run it with the new\n"
-         "program: it says whether there is a way back. The exit code is 1 if there is a\n"
-         "PROBLEM, else 0."},
+         "program while the old one runs: it says what will change. The exit code is 1 if\n"
+         "there is a PROBLEM, else 0."},
     {.name = "import",
      .resp_command = "SET",
      .argument_placeholder = "URL",
