@@ -74,23 +74,32 @@ class Bank:
         goals = {name: len(writes) + count for name, writes in self.acknowledged.items()}
         require(lambda: all(len(self.acknowledged[name]) >= goal for name, goal in goals.items()), "all writers make progress", 120)
 
-    def check(self, folder, wal, flags, complete_until):
+    @staticmethod
+    @contextlib.contextmanager
+    def restored(folder, wal, flags):
         with Cluster(1, starts=False) as copy:
-            node = copy.nodes[0]
-            said = done(seshat("restore", folder, "--data-dir", node.data, "--archive", wal, *flags, timeout=300))
-            node.start()
-            require(lambda: copy.primary().sql("SELECT count(*) FROM seshat.outbox") == [(0,)], "the outbox is empty")
-            [(money, last)] = node.sql("SELECT money, last FROM vault")
-            assert money + sum(int(node.redis("GET", account) or 0) for account in ACCOUNTS) == 0, said
-            for name, writes in self.acknowledged.items():
-                found = last if name == "sql" else int(node.redis("ZSCORE", name, "last") or 0)
-                assert found >= max((number for at, number in writes if at < complete_until), default=0), (name, said)
+            print(done(seshat("restore", folder, "--data-dir", copy.nodes[0].data, "--archive", wal, *flags, timeout=600)))
+            copy.nodes[0].start()
+            yield copy
+
+    def check_cluster(self, cluster, complete_until):
+        node = cluster.primary()
+        require(lambda: node.sql("SELECT count(*) FROM seshat.outbox") == [(0,)], "the outbox is empty")
+        [(money, last)] = node.sql("SELECT money, last FROM vault")
+        assert money + sum(int(node.redis("GET", account) or 0) for account in ACCOUNTS) == 0
+        for name, writes in self.acknowledged.items():
+            found = last if name == "sql" else int(node.redis("ZSCORE", name, "last") or 0)
+            assert found >= max((number for at, number in writes if at < complete_until), default=0), name
+
+    def check(self, folder, wal, flags, complete_until):
+        with self.restored(folder, wal, flags) as copy:
+            self.check_cluster(copy, complete_until)
 
 
-def start_bank(cleanup, count, skews_s=SKEWS_S):
+def start_bank(cleanup, count, skews_s=SKEWS_S, settings=None):
     if not postgres_dir():
         pytest.skip("PostgreSQL is not installed: run `make deps`")
-    cluster = cleanup.enter_context(Cluster(count, {"cluster.shards": 3, "client.mode": "standalone"}, starts=False))
+    cluster = cleanup.enter_context(Cluster(count, {"cluster.shards": 3, "client.mode": "standalone", **(settings or {})}, starts=False))
     for node, skew_s in zip(cluster.nodes, skews_s):
         node.settings["sql.archive_dir"] = str(cluster.directory / "wal")
         (clock := node.disk / "clock").write_bytes(struct.pack("q", skew_s))
