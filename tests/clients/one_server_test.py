@@ -1,4 +1,4 @@
-"""With --applications, every node answers as the one server that it claims to be (docs/one-server.md)."""
+"""With --applications, every node answers as the one server that it claims to be (docs/guide.md#one-server)."""
 
 import contextlib
 import signal

@@ -45,7 +45,7 @@ struct OldCluster : Cluster {
   }
 };
 
-// Upgrades a node as described in docs/compatibility.md: SIGTERM, then the new program with the
+// Upgrades a node as described in docs/upgrade.md: SIGTERM, then the new program with the
 // same configuration.
 void upgrade(Cluster& cluster, int node) {
   cluster.process(node).terminate();

@@ -6,7 +6,7 @@ import { Script } from "node:vm";
 import { load } from "./load.mjs";
 import { runs, simulate } from "./small_raft.mjs";
 
-const eventsPage = new URL("../../docs/events.md", import.meta.url);
+const eventsPage = new URL("../../docs/page.md", import.meta.url);
 const page = load("model.js", "checks.js", "explain.js");
 const Model = page("Model");
 // Objects of the page have other prototypes.
@@ -140,7 +140,7 @@ test("a leader that commits an entry of an earlier term is named as the cause (F
   assert.doesNotMatch(titles(modelOf(commit(3))).join(), /mistake/);
 });
 
-test("every kind of event in docs/events.md is explained", () => {
+test("every kind of event in docs/page.md is explained", () => {
   const [, ...tables] = readFileSync(eventsPage, "utf8").split("| kind |");
   const rows = tables.flatMap(table => table.match(/^\| `.*?\|/gm));
   const names = rows.flatMap(row => row.match(/\w+/g));

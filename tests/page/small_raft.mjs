@@ -1,6 +1,6 @@
 // small_raft.mjs - a small simulation of Raft that makes events for the tests of the page.
 //
-// It follows Figure 2 of the paper and writes the events that docs/events.md describes. It is made
+// It follows Figure 2 of the paper and writes the events that docs/page.md describes. It is made
 // for test data alone: raft.hpp is tested by the simulator in tests/sim.
 //
 //   simulate({ seed: 1, nodes: 3, endAt: 4000, script: [[1200, c => c.crash(1)]] }) ──> [event, ...]

@@ -28,6 +28,7 @@ sql = {{enabled = true, addr = "{host}:5432", archive_dir = "{archive}", admin_p
 
 
 def follow(text, folder, report):
+    text = re.sub(r"^## Moving and copying nodes$.*?(?=^## )", "", text, flags=re.M | re.S)  # see tests/hosts/copies_test.py
     has_server = shutil.which("postgres") or glob.glob("/usr/lib/postgresql/*/bin/postgres")
     if not has_server or not shutil.which("psql"):
         raise Skipped("PostgreSQL is not installed")

@@ -1,4 +1,4 @@
-// Records a run as events (docs/events.md), so that it can be looked at.
+// Records a run as events (docs/page.md), so that it can be looked at.
 //
 //   EventWriter of each node, network, faults, clients ──> Recording ──> select() ──> a file
 //

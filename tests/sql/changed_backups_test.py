@@ -30,7 +30,7 @@ def member(name, text="", **fields):
 
 
 def with_members(backup, members):
-    """Returns a copy of the backup with more files in its SQL database, and valid checksums (docs/backup.md)."""
+    """Returns a copy of the backup with more files in its SQL database, and valid checksums (add_ons/backup/file.hpp)."""
     source = io.BytesIO(backup.read_bytes())
     out = source.read(16)
     while (header := source.read(16)).startswith(b"SQL "):

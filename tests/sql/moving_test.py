@@ -1,4 +1,4 @@
-"""Runs the commands of docs/moving-postgresql.md. Each must end with exit code 0."""
+"""Runs the commands of docs/moving.md#a-postgresql-database. Each must end with exit code 0."""
 
 import os
 import re
@@ -14,7 +14,7 @@ from programs import from_conda
 from .basics_test import same
 from .cluster import HOST, SESHAT, WITH_ADMIN, postgres_dir
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/moving-postgresql.md").read_text()
+PAGE = (Path(__file__).resolve().parents[2] / "docs/moving.md").read_text().split("\n## A PostgreSQL database\n")[1]
 *MOVE_IN, COPY_KEYS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.M | re.S)
 PASSWORD = "for-tests"
 SHOP = f"""

@@ -1,4 +1,4 @@
-// recorder.hpp - Writes what happens as events, one JSON object in a line (docs/events.md).
+// recorder.hpp - Writes what happens as events, one JSON object in a line (docs/page.md#events).
 //
 // scripts/build-page makes a page from them, on which you see the nodes move.
 #ifndef SESHAT_LEARN_RECORDER_HPP

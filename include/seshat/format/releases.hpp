@@ -55,7 +55,7 @@ namespace seshat {
   return "This release upgrades only from " + previous_release() +
          ": first run all nodes with seshat " + previous_release() +
          " and without cluster.auto_upgrade = false, until `seshat status` shows " +
-         "the cluster version " + previous_release() + " (docs/compatibility.md)";
+         "the cluster version " + previous_release() + " (docs/upgrade.md)";
 }
 
 // Returns the reason and the step for an entry or a transaction with a `version` that is too old.

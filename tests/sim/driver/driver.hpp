@@ -25,7 +25,7 @@ inline constexpr const char* kHelp =
   sim --seed N [--trace] [--without LIST]   one run; LIST switches decisions off: 3,7,12-40
   sim --seed N --describe                   what the seed stands for
   sim --seed N --events FILE [--from S] [--seconds S] [--all-groups]
-                                            one run, as events that can be looked at (docs/events.md):
+                                            one run, as events that can be looked at (docs/page.md):
                                             S seconds from second S on; by default what led to a
                                             violation, or the beginning
   sim --seed N --page FILE [--deliver P]    one run as an HTML page that shows it; with P, the same

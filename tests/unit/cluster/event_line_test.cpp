@@ -26,8 +26,8 @@ TEST_CASE("a line has no node, group or term where there is none") {
         R"({"time":3,"node":1,"kind":"crash"})");
 }
 
-TEST_CASE("docs/events.md describes every kind of event") {
-  std::ifstream file("docs/events.md");
+TEST_CASE("docs/page.md describes every kind of event") {
+  std::ifstream file("docs/page.md");
   std::stringstream page;
   page << file.rdbuf();
   REQUIRE(page.str().size() > 1000);

@@ -158,9 +158,9 @@ With many shards, [more differences](shards.md#what-changes-for-programs) apply.
 | `PUBLISH`, `SPUBLISH` | inside a script, [may count 1](scripts.md#every-node-runs-the-script) instead of the exact number |
 | `INCRBYFLOAT`, `HINCRBYFLOAT` | add decimals exactly, up to the largest double; Redis rounds as its processor does |
 | `BGSAVE`, `LASTSAVE` | `BGSAVE` writes a copy of all keys for Redis to `dump.rdb`; the node never reads it, because all data is on disk already |
-| `WAIT`, `WAITAOF` | [return when all voters have the writes](one-server.md#wait), even if the client has asked for more; in a script, it counts 0 |
+| `WAIT`, `WAITAOF` | [return when all voters have the writes](guide.md#wait), even if the client has asked for more; in a script, it counts 0 |
 | `INFO` | has all fields of Redis, but those that Seshat does not count, such as forks, [never change](../include/seshat/server/commands/info_constants.hpp) |
-| `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; `notify-keyspace-events` [holds for the whole cluster](one-server.md#keyspace-notifications); [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
+| `CONFIG SET` | changes the settings that can change while a node runs, until it is restarted; `notify-keyspace-events` [holds for the whole cluster](guide.md#keyspace-notifications); [some settings of Redis](operations.md#settings-of-redis-that-have-no-effect) are accepted, and have no effect |
 | `ACL SETUSER`, `ACL DELUSER` | not allowed inside `MULTI`; users belong to the whole cluster, so `ACL SAVE` does nothing; a selector that the user has already is not added again |
 | `CLIENT PAUSE` | with `WRITE`, it delays every `EVAL` and `FCALL`, also with the flag `no-writes`, but not `PFCOUNT` or a `PUBLISH` outside of `MULTI` |
 | `COMMAND LIST` | shows subcommands only with a filter, and never `HELP` |

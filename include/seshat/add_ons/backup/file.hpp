@@ -15,7 +15,20 @@
 //            12   CRC-32C of everything in the file up to the end of this block, except checksums
 //            16   the contents, compressed with zstd
 //
-// Numbers are little-endian. docs/backup.md has an example.
+// Numbers are little-endian. INFO and END have lines with a name and a value. Readers ignore names
+// that they don't know.
+//
+//   cluster, version          the cluster's id, and the program's version
+//   index, term               the last log entry that is included
+//   shard NUMBER INDEX TERM   the same for each shard, if there are several
+//   taken-at-ms               in milliseconds since 1970
+//   keys                      about as many records follow
+//   keep-database-0 yes       database 0 was in one shard
+//   high-databases yes        databases above 15 are allowed
+//   history                   identifies the log (cluster/history.hpp)
+//   feed SHARD ID OFFSET      where a shard's feed continues
+//   sql yes                   only from 1.0: the SQL database is in a second file
+//   records                   in END: the number of records. Nothing may follow that block
 //
 // Guarantees: the reader detects every truncation. The running CRC-32C detects changed, missing,
 //             repeated and reordered blocks. Every size in the file is checked before it is used.

@@ -8,7 +8,22 @@
 // copy_records() copies a source to a sink, and calls finish() only if every record has arrived.
 //
 // Records hold the data as a client sees it, independent of the storage format. So every later
-// release can restore them. docs/backup.md describes their bytes.
+// release can restore them. A release refuses a backup with a RecordType that it does not know.
+// Libraries and users come before all keys.
+//
+//   size of the rest | type, 1 byte | database | expiry in ms since 1970, or 0 | key's size | key | value
+//   16                 01             00         80 a0 f1 c2 b1 34               08     greeting  hello
+//
+// Numbers are varints: 7 bits in a byte, the lowest first; 80 means "more". A large collection has
+// several records, one directly after the other. The value of each is:
+//
+//   elements in earlier records | all elements (of a stream: its entries), or 0 if unknown | elements
+//
+// Each field, value, member and list element follows its size. A score is a little-endian double.
+// In a kExpiringHash, each value is followed by its field's expiry, or 0. A stream's elements are the
+// commands that create it, without the key: XADD, XSETID, XGROUP CREATE, XGROUP CREATECONSUMER and
+// XCLAIM. Each has its size, the number of its words, and each word after its size. A kSparseString
+// has its size, and then the offset, the size and the bytes of each piece.
 //
 // Threads: none inside; one owner for each object.
 // Copy:    this file and the three that it includes from base/.

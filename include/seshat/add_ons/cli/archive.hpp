@@ -110,7 +110,9 @@ inline void check_wal_history(const std::string& history_dir,
   if (options.finds_flushes || options.key_to_find) {
     const Result<std::size_t> count = search_feed_archive(directory, options, out, err);
     if (!count) return report_error(count.error().text, kRefused);
-    if (*count == 0) return report_error("the archive has no such change", kRefused);
+    if (*count == 0)
+      return report_error("the archive has no such change; it may still lack the last seconds",
+                          kRefused);
     err << "To restore the keys as they were just before one of these, give its first word to: "
            "seshat restore "
         << directory << " --data-dir DIR --before CHANGE\n";

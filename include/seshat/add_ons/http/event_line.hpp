@@ -3,7 +3,7 @@
 //
 //   {"time":1204.5,"node":2,"group":1,"term":7,"kind":"leader","why":"...","paper":"5.2"}
 //
-// docs/events.md describes all event kinds and their fields. EventWriter (add_ons/http/event_writer.hpp)
+// docs/page.md describes all event kinds and their fields. EventWriter (add_ons/http/event_writer.hpp)
 // writes the events of a Raft group. The simulator and the event loop write the others, like this:
 //
 //   EventLine line(now_us, {.node = NodeId{2}}, EventKind::kCrash);

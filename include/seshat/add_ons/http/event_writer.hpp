@@ -7,7 +7,7 @@
 //
 // After each step, the writer compares the Raft core's state with the last reported state. It
 // reports each difference, such as a new role, new log entries or a higher commit index. The core
-// does not know about the writer. docs/events.md describes the events.
+// does not know about the writer. docs/page.md describes the events.
 //
 // A busy sink may decline an event (EventSink::wants_event()). The next event of the same kind then
 // includes the skipped change, so the reader's state becomes correct again. Only "sent" and

@@ -6,7 +6,7 @@
 //   client requests ───────────── wants_event()? ──┤
 //   members, statistics ───────── once a second ───┘
 //
-// docs/events.md describes the events. They never contain keys or values.
+// docs/page.md describes the events. They never contain keys or values.
 //
 // Frequent kinds of events are rate-limited, because a busy node produces more than anyone can
 // read. Only the first kMaxEventsPerKindPerWindow of each kind are written in a 250 ms window. All
