@@ -91,23 +91,21 @@ def check_hoarders(node, app, shop):
 @pytest.mark.waits
 @pytest.mark.parametrize("locked", ["database", pytest.param("catalog", marks=pytest.mark.long)])
 def test_logins_that_wait_for_a_locked_database_leave_room_for_others(start_cluster, locked):
-    node = start_cluster(1, {"sql.max_connections": 6}).primary()
+    node = start_cluster(1, {"sql.max_connections": 2}).primary()
     shop, web = node.add_user("shop"), node.add_user("web")
     node.sql("CREATE DATABASE d", **shop)
     waiting = lambda: node.superuser("SELECT count(*) FROM pg_locks WHERE NOT granted")[0][0]  # noqa: E731
     in_d = {**shop, "dbname": "d", "connect_timeout": 2}
-    with ThreadPoolExecutor(48) as pool, contextlib.closing(node.connect(**(in_d if locked == "catalog" else shop))) as holder:
+    with ThreadPoolExecutor(16) as pool, contextlib.closing(node.connect(**(in_d if locked == "catalog" else shop))) as holder:
         if locked == "catalog":
             holder.cursor().execute("BEGIN; SELECT FROM pg_class")
             pool.submit(node.try_sql, "VACUUM FULL pg_class", **in_d)
             require(lambda: waiting() == 1, "VACUUM waits")
         else:
             holder.cursor().execute("BEGIN; ALTER DATABASE d RENAME TO e")
-        list(pool.map(lambda _: node.try_sql("SELECT", **in_d), range(47)))
-        assert 0 < waiting() < 6, "the logins count as connections of their user, although their clients have left"
-        contains(refusal(node, "SELECT", **shop), "too many SQL connections")
+        list(pool.map(lambda _: node.try_sql("SELECT", **in_d), range(int(node.superuser("SHOW max_connections")[0][0]))))
+        require(lambda: 20 < waiting() <= 2 + 8 + 16, "only the logins that the node counts still wait")
         node.sql("SELECT", **web)
-    require(lambda: node.try_sql("SELECT", **shop), "the logins end with the lock")
 
 
 @pytest.mark.waits

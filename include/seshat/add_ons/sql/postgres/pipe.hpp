@@ -12,8 +12,11 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
+#include <atomic>
 #include <cerrno>
 #include <chrono>
+#include <csignal>
 #include <cstddef>
 #include <cstdint>
 #include <memory>
@@ -101,6 +104,35 @@ class Socket final : public Pipe {
         ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
     if (bytes_sent != static_cast<ssize_t>(bytes.size())) close();
   }
+  // Sends `request` over a Unix socket, and returns the first byte of the answer, or 0. On Linux, it
+  // also learns which process has answered.
+  [[nodiscard]] char ask_and_learn_peer(std::string_view request) {
+    char answer = 0;
+    iovec buffer{&answer, 1};
+    msghdr message{};
+    message.msg_iov = &buffer;
+    message.msg_iovlen = 1;
+#ifdef __linux__
+    alignas(cmsghdr) std::array<char, CMSG_SPACE(sizeof(ucred))> control{};
+    message.msg_control = control.data();
+    message.msg_controllen = control.size();
+    constexpr int kOn = 1;
+    ::setsockopt(socket_handle_.fd(), SOL_SOCKET, SO_PASSCRED, &kOn, sizeof kOn);
+#endif
+    if (!write(request)) return 0;
+    while (::recvmsg(socket_handle_.fd(), &message, 0) < 0 && errno == EINTR) {
+    }
+#ifdef __linux__
+    if (const cmsghdr* header = CMSG_FIRSTHDR(&message); header != nullptr)
+      peer_pid_ = reinterpret_cast<const ucred*>(CMSG_DATA(header))->pid;
+#endif
+    return answer;
+  }
+  // Sends SIGTERM to that process, unless one side has closed the socket.
+  void terminate_peer() const {
+    pollfd hang_up{socket_handle_.fd(), 0, 0};
+    if (peer_pid_ > 0 && ::poll(&hang_up, 1, 0) == 0) ::kill(peer_pid_, SIGTERM);
+  }
 
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }
   [[nodiscard]] bool write(std::string_view bytes) override {
@@ -156,6 +188,7 @@ class Socket final : public Pipe {
   std::string receive_buffer_ = std::string(8 << 10, '\0');
   std::size_t last_read_size_bytes_ = 0;
   bool has_timeout_ = false;
+  std::atomic<pid_t> peer_pid_{0};
 };
 
 // Connects to the Unix socket at `path`.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// seshat/add_ons/sql/server/logins.hpp - decides which SQL clients may connect.
+// seshat/add_ons/sql/server/logins.hpp - authorizes SQL clients after PostgreSQL's password check.
 //
 // Threads: any. Queries block, and share one connection to this node's server.
 #ifndef SESHAT_ADD_ONS_SQL_SERVER_LOGINS_HPP
@@ -22,12 +22,14 @@
 
 namespace seshat::sql_server {
 
+// Decides which SQL clients may stay connected after PostgreSQL has checked their password.
 class LoginAuthorizer {
  public:
   // What the PostgreSQL role of a session is allowed to do.
   struct SessionRights {
     std::uint64_t database_oid = 0;
     bool may_use_redis_keys = false;
+    bool may_use_spare_slot = false;  // no ordinary user has created the role
     bool is_superuser = false;
     std::string refusal = {};  // why the session may not stay; see old_roles.hpp
   };
@@ -54,36 +56,27 @@ class LoginAuthorizer {
     const auto row = query_row(
         with_old_roles() +
         "SELECT datid, pg_has_role(r.oid, (SELECT id FROM own WHERE name = 'seshat_keys'), "
-        "'USAGE'), rolsuper, " +
+        "'USAGE'), r.oid NOT IN "
+        "(SELECT id FROM creators), rolsuper, " +
         std::string(kOldRoleRefusalSql) + " FROM pg_stat_get_activity(" + std::to_string(pid) +
         ") JOIN pg_database d ON d.oid = datid JOIN pg_authid r ON r.oid = usesysid");
     if (!row) return row.error();
     return SessionRights{postgres::parse_uint_or_zero(row->at(0)), row->at(1) == "t",
-                         row->at(2) == "t", row->at(3)};
-  }
-  void terminate_session(std::uint64_t pid) {
-    (void)query_row("SELECT count(pg_terminate_backend(pid)) FROM pg_stat_get_activity(" +
-                    std::to_string(pid) + ")");
+                         row->at(2) == "t", row->at(3) == "t", row->at(4)};
   }
 
   // Takes a connection slot for `user`. Returns false if none is free. A few spare slots keep one
-  // user from locking out all others. To get one, a user must have fewer than two connections, and
-  // must not be the creation of an ordinary user. The leader checks the latter for `is_forwarded`.
-  [[nodiscard]] bool try_acquire_connection_slot(const std::string& user, bool is_forwarded) {
-    const auto try_acquire = [&](std::uint64_t spare_slot_count) {
-      const std::lock_guard lock(slots_mutex_);
-      if (connected_user_names_.count(user) >= 2) spare_slot_count = 0;
-      if (connected_user_names_.size() >= max_connections_ + spare_slot_count) return false;
-      connected_user_names_.insert(user);
-      return true;
-    };
-    if (try_acquire(0)) return true;
-    const Result<bool> has_creator =
-        is_forwarded ? false
-                     : any_row_exists(std::string(postgres::kCreatorsQuery) +
-                                      " AS c JOIN pg_authid ON oid = id WHERE rolname = " +
-                                      postgres::quote_sql(user));
-    return has_creator && !*has_creator && try_acquire(postgres::kFairShareExtraConnections);
+  // user from locking out all others. To get a spare slot, a user must have fewer than two
+  // connections.
+  [[nodiscard]] bool try_acquire_connection_slot(const std::string& user, bool may_use_spare_slot) {
+    const std::lock_guard lock(slots_mutex_);
+    const std::uint64_t spare_slot_count =
+        may_use_spare_slot && connected_user_names_.count(user) < 2
+            ? postgres::kFairShareExtraConnections
+            : 0;
+    if (connected_user_names_.size() >= max_connections_ + spare_slot_count) return false;
+    connected_user_names_.insert(user);
+    return true;
   }
   // Frees a connection slot that try_acquire_connection_slot() has reserved for `user`.
   void release_connection_slot(const std::string& user) {

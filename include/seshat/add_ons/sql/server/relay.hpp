@@ -114,8 +114,6 @@ class Relay {
     close_pipes();
     run_slow_checks_until(have_requests_ended_);
   }
-  // Returns whether a write to the client has failed. `close_pipes` may call it.
-  [[nodiscard]] bool has_lost_reply() const { return server_to_client_.has_write_failed(); }
 
  private:
   using PipeEvent = postgres::PipeEvent;
@@ -133,7 +131,6 @@ class Relay {
           checks_(std::move(checks)) {}
 
     void start(std::string_view bytes) { bytes.empty() ? read() : check_and_forward(bytes); }
-    [[nodiscard]] bool has_write_failed() const { return has_write_failed_; }
     void run_slow_check() {
       should_poll_on_session_thread_ = unsent_bytes_.size() >= kLargeReadBytes;
       checks_.slow_check(unsent_bytes_) ? write() : relay_.mark_direction_ended(*this);
@@ -152,8 +149,7 @@ class Relay {
       checks_.quick_check(bytes) ? write() : relay_.queue_slow_check(*this);
     }
     void write() {
-      has_write_failed_ = !destination_pipe_.try_write(unsent_bytes_);
-      if (has_write_failed_) return relay_.mark_direction_ended(*this);
+      if (!destination_pipe_.try_write(unsent_bytes_)) return relay_.mark_direction_ended(*this);
       unsent_bytes_.empty() ? source_pipe_.notify_when_ready(PipeEvent::kReadable, *this)
                             : destination_pipe_.notify_when_ready(PipeEvent::kWritable, *this);
     }
@@ -185,7 +181,6 @@ class Relay {
     Pipe& destination_pipe_;
     const ForwardingChecks checks_;
     std::string_view unsent_bytes_;
-    bool has_write_failed_ = false;
     // Whether the session's thread, not the event loop, waits for this direction's sockets.
     bool should_poll_on_session_thread_ = false;
   };

@@ -103,7 +103,8 @@ class Session {
     client_pipe_->half_close();
     abort();
     // Stop counting this session towards sql.max_connections.
-    if (has_connection_slot_) environment_.login_authorizer.release_connection_slot(user_name());
+    if (user_holding_connection_slot_)
+      environment_.login_authorizer.release_connection_slot(*user_holding_connection_slot_);
   }
 
   // Ends the session if its PostgreSQL server has changed role, for example if the server is no
@@ -139,6 +140,14 @@ class Session {
     connection_.client_pipe->close();
   }
 
+  // Also ends the session's backend. One that waits for a lock, or runs a query, may not notice that
+  // its socket is closed. It would then keep a connection of PostgreSQL that the node does not count.
+  void abort_with_backend() {
+    if (const std::lock_guard lock(mutex_); local_server_socket_)
+      local_server_socket_->terminate_peer();
+    abort();
+  }
+
   // Which sessions drain() ends as soon as they are outside a transaction.
   enum class Drain : std::uint8_t { kOwnClients, kAllClients };
   // Returns false while a stop should wait for this session. Call it repeatedly.
@@ -151,11 +160,7 @@ class Session {
     return false;
   }
 
-  // Disconnects the client. The session ends when PostgreSQL has answered its login.
-  void disconnect_client() { connection_.client_pipe->close(); }
-
-  // Returns whether the session counts towards sql.max_connections.
-  [[nodiscard]] bool has_connection_slot() const { return has_connection_slot_; }
+  [[nodiscard]] bool has_logged_in() const { return has_logged_in_; }
   // Returns whether the client has logged in through the replica port.
   [[nodiscard]] bool is_replica_port_client() const {
     return connection_.endpoint_kind == EndpointKind::kReplicaPort && has_logged_in_;
@@ -221,8 +226,6 @@ class Session {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
            connection_.endpoint_kind == EndpointKind::kReplicaPort;
   }
-  // PostgreSQL truncates names to 63 bytes.
-  [[nodiscard]] std::string user_name() { return first_packet_.parameters["user"].substr(0, 63); }
   void set_disconnect_deadline(std::uint64_t deadline_ms) {
     const std::lock_guard lock(mutex_);
     if (!has_ended_) disconnect_deadline_ms_ = deadline_ms;
@@ -243,8 +246,7 @@ class Session {
   [[nodiscard]] MaybeFatalError serve_client();
   [[nodiscard]] MaybeFatalError pause_outbox_for_backup();
   [[nodiscard]] MaybeFatalError log_in();
-  [[nodiscard]] MaybeFatalError acquire_connection_slot();
-  // Checks that the logged-in user may connect.
+  // Checks that the logged-in user may connect, and reserves a connection slot for the user.
   [[nodiscard]] MaybeFatalError authorize();
   // Forwards bytes between the client and the server until the session ends.
   [[nodiscard]] MaybeFatalError relay_until_closed();
@@ -285,7 +287,8 @@ class Session {
   // The oid of the client's database. It is set only after a login at this node's primary.
   postgres::Oid database_oid_ = 0;
   std::string login_error_;  // why the login has failed, for the node's log
-  std::atomic<bool> has_connection_slot_{false};
+  // The user in whose name this session holds a connection slot, if any.
+  std::optional<std::string> user_holding_connection_slot_;
   // The last bytes that the client sent, kept to find a keyword that is split across two reads.
   std::string previous_request_tail_;
   // Whether the database has Seshat's schema. kNeeded: the current request names one of its functions.
@@ -313,6 +316,7 @@ class Session {
   Term term_at_connect_;
   std::shared_ptr<PrimaryServices> primary_services_;  // set only for ServerRoute::kPrimary
   std::shared_ptr<Pipe> server_pipe_;
+  std::shared_ptr<postgres::Socket> local_server_socket_;  // the same, unless that is a tunnel
   std::uint64_t disconnect_deadline_ms_;  // when close_if_stale() disconnects the client; 0: never
 };
 
@@ -380,7 +384,7 @@ inline Session::MaybeFatalError Session::pause_outbox_for_backup() {
 // Logs a client in, and serves it until it disconnects. For the database `keys`, PostgreSQL only
 // checks the password, and this node answers the queries.
 inline Session::MaybeFatalError Session::serve_client() {
-  const std::string user = user_name();
+  const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const std::string database = first_packet_.parameters["database"].substr(0, 63);
   MaybeFatalError fatal_error =
       server_route_ == ServerRoute::kTunnel ? std::nullopt : prepare_startup_parameters();
@@ -510,6 +514,7 @@ inline Session::MaybeFatalError Session::connect_to_server() {
   server_route_ = route;
   term_at_connect_ = latest_status->group_view.term;
   server_pipe_ = std::move(server_pipe);
+  local_server_socket_ = std::dynamic_pointer_cast<postgres::Socket>(server_pipe_);
   if (route == ServerRoute::kPrimary) primary_services_ = latest_status->primary_services;
   return has_ended_ ? MaybeFatalError(make_cannot_connect_error(
                           "this node is stopping, or has too many connections"))
@@ -568,18 +573,17 @@ inline Session::MaybeFatalError Session::forward_cancel_request() {
 
 // Relays the authentication between the client and PostgreSQL. Only the client's responses to
 // authentication requests are forwarded, so no query runs before authorize().
-//
-// After the password check, a login can wait for a lock of its database, and does not notice if its
-// client leaves. So it takes its slot before that check, and keeps it until PostgreSQL answers.
 inline Session::MaybeFatalError Session::log_in() {
   postgres::PgMessageReader server_reader(*server_pipe_, kMaxLoginMessageBytes);
   postgres::PgMessageReader client_reader(*client_pipe_, kMaxLoginMessageBytes,
                                           std::exchange(unprocessed_input_, {}));
   const bool needs_password = server_route_ != ServerRoute::kTunnel &&
                               first_packet_.parameters["user"] != postgres::kPasswordlessLocalRole;
-  if (server_route_ != ServerRoute::kTunnel && !needs_password) {
-    if (MaybeFatalError refusal = acquire_connection_slot()) return refusal;
-  }
+  // PostgreSQL names the backend only after the login. But the backend itself declines TLS.
+  const std::string tls_request =
+      pgwire::MessageBuilder().add_integer(pgwire::kTlsRequestCode, 4).to_startup_packet();
+  if (local_server_socket_ && local_server_socket_->ask_and_learn_peer(tls_request) != 'N')
+    return make_cannot_connect_error("the primary is changing, or can't start a process");
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
   std::string unsent_messages;
@@ -604,10 +608,6 @@ inline Session::MaybeFatalError Session::log_in() {
     was_password_requested = true;
     if (!client_pipe_->write(std::exchange(unsent_messages, {})) || !client_reader.read_next())
       return std::nullopt;
-    // The answer to a challenge is the proof of the password. An empty one only asks the client to begin.
-    if (pid_or_auth_code == 11 && server_reader.body().size() > 4) {
-      if (MaybeFatalError refusal = acquire_connection_slot()) return refusal;
-    }
     (void)server_pipe_->write(client_reader.encoded_message());
   }
   if (MaybeFatalError fatal_error = authorize()) return fatal_error;
@@ -622,21 +622,19 @@ inline Session::MaybeFatalError Session::log_in() {
   return std::nullopt;
 }
 
-inline Session::MaybeFatalError Session::acquire_connection_slot() {
-  has_connection_slot_ =
-      has_connection_slot_ || environment_.login_authorizer.try_acquire_connection_slot(
-                                  user_name(), server_route_ == ServerRoute::kTunnel);
-  if (has_connection_slot_) return std::nullopt;
-  return FatalError{"53300", "too many SQL connections (sql.max_connections)"};
-}
-
 inline Session::MaybeFatalError Session::authorize() {
-  // The leader has done the other checks for a tunnel.
-  if (server_route_ == ServerRoute::kTunnel) return acquire_connection_slot();
-  const std::string user = user_name();
+  // PostgreSQL truncates names to 63 bytes.
+  const std::string user = first_packet_.parameters["user"].substr(0, 63);
   const Result<LoginAuthorizer::SessionRights> rights =
-      environment_.login_authorizer.query_session_rights(backend_pid_);
+      server_route_ == ServerRoute::kTunnel
+          ? LoginAuthorizer::SessionRights{.may_use_spare_slot = true}
+          : environment_.login_authorizer.query_session_rights(backend_pid_);
   if (!rights) return make_cannot_connect_error(rights.error().text);
+  if (!environment_.login_authorizer.try_acquire_connection_slot(user, rights->may_use_spare_slot))
+    return FatalError{"53300", "too many SQL connections (sql.max_connections)"};
+  user_holding_connection_slot_ = user;
+  if (server_route_ == ServerRoute::kTunnel)
+    return std::nullopt;  // the leader has done the checks below
   if (rights->is_superuser && environment_.config.sql.admin_password.empty())
     return FatalError{"28000", "a superuser may log in only if all nodes have sql.admin_password"};
   if (!rights->refusal.empty())
@@ -704,11 +702,7 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
                [this](std::string_view&) { return await_request_approved(); }},
               {std::bind_front(&Session::try_approve_replies, this),
                std::bind_front(&Session::await_replies_approved, this)});
-  relay.run(unprocessed_input_, [&] {
-    // PostgreSQL ends a session whose reply can't be sent. Otherwise it would run on without a slot.
-    if (relay.has_lost_reply() && backend_pid_ != 0 && server_route_ != ServerRoute::kTunnel &&
-        !has_ended_)
-      environment_.login_authorizer.terminate_session(backend_pid_);
+  relay.run(unprocessed_input_, [this] {
     if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
       if (is_drained_)
         error_to_send_on_close_ = {"57P01",
@@ -717,7 +711,7 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
       send_fatal_error(error_to_send_on_close_.value_or(primary_lost_error()));
     }
     client_pipe_->half_close();
-    abort();
+    abort_with_backend();
   });
   return std::nullopt;
 }

@@ -268,7 +268,7 @@ inline void SessionRegistry::remove_ended_sessions() {
   for (auto it = running_sessions_.begin(); it != running_sessions_.end();) {
     RunningSession& running_session = it->second;
     const bool has_ended = running_session.has_ended;
-    if (has_ended || running_session.session->has_connection_slot())
+    if (has_ended || running_session.session->has_logged_in())
       unauthenticated_connections_.remove(it->first);
     if (has_ended) running_session.thread.join();
     if (has_ended && running_session.is_external_client) --client_session_count_;
@@ -276,9 +276,9 @@ inline void SessionRegistry::remove_ended_sessions() {
   }
 }
 
-// Returns whether another client may connect. At the connection limit, this function
-// disconnects a client that has not sent a password. Its session may take a moment to end, so the
-// limit can be exceeded by up to 64.
+// Returns whether another client may connect. At the connection limit, this function aborts a
+// session that has not logged in. An aborted session may take a moment to end, so the limit can be
+// exceeded by up to 64.
 inline bool SessionRegistry::try_make_room_for_client() {
   if (client_session_count_ >= max_client_sessions_) remove_ended_sessions();
   if (client_session_count_ < max_client_sessions_) return true;
@@ -286,7 +286,7 @@ inline bool SessionRegistry::try_make_room_for_client() {
       unauthenticated_connections_.next_to_close();
   if (!session_id_to_close || client_session_count_ >= max_client_sessions_ + 64) return false;
   unauthenticated_connections_.remove(*session_id_to_close);
-  running_sessions_.at(*session_id_to_close).session->disconnect_client();
+  running_sessions_.at(*session_id_to_close).session->abort_with_backend();
   return true;
 }
 
