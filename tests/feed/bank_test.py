@@ -152,6 +152,25 @@ def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder
 
 
 @pytest.mark.long
+def test_an_early_end_of_the_archive_of_sql_drops_no_keys_in_silence(cleanup, folder):
+    cluster = start_bank(cleanup, 1)
+    node, wal = cluster.nodes[0], folder / "stale"
+    with Archiver(folder, [node]) as archiver:
+        node.sql("UPDATE vault SET last = 1")
+        require(lambda: list((cluster.directory / "wal").rglob("end")) and "lag_seconds 0" in node.page("/metrics"), "the WAL is archived")
+        node.pause()
+        shutil.copytree(cluster.directory / "wal", wal)
+        node.process.send_signal(signal.SIGCONT)
+        node.sql("SELECT seshat.at_commit('INCR', 'from SQL')")
+        await_archive(node, lambda: node.redis("INCR", "plain"), 50)
+        await_archive(node, lambda: node.redis("INCR", "plain"), 12)
+    words = ["restore", archiver.to, "--data-dir", folder / "copy", "--archive", wal, "--until", "latest"]
+    assert "--without-sql restores those" in refused(seshat(*words))
+    forced = seshat(*words, "--force")
+    assert forced.returncode == 0 and "--without-sql restores those" in forced.stderr
+
+
+@pytest.mark.long
 def test_force_hides_no_gap_or_early_end_of_the_archive_of_sql(cleanup, folder):
     cluster = start_bank(cleanup, 1)
     node, wal = cluster.nodes[0], cluster.directory / "wal"
@@ -163,6 +182,7 @@ def test_force_hides_no_gap_or_early_end_of_the_archive_of_sql(cleanup, folder):
     assert "the archive ends before" in refused(seshat(*words, int(time.time() + 60) * 1000))
     sorted(file for file in wal.rglob("0000*") if file.is_file())[-3].unlink()
     assert "has a gap" in refused(seshat(*words, "latest"))
+    assert "has a gap" in refused(seshat("restore", archiver.to, "--data-dir", folder / "copy", "--archive", wal, "--until", "latest"))
 
 
 @pytest.mark.long

@@ -238,7 +238,8 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
   if (options.restore_until_us && FeedReplay::can_continue(info)) {
     result = replay.emplace(options, file.name(), info).plan();
     if (sql_restorer)
-      sql_restorer->limit_replay({replay->wal_end(), last_batches, options.is_forced});
+      sql_restorer->limit_replay(
+          {replay->wal_end(), last_batches, options.is_forced, replay->reaches_wanted_time()});
   } else if (options.restore_until_us) {
     if (!sql_restorer || options.first_excluded_change)
       return Error{"--until needs a backup that was made with --feed, or one with an SQL database"};

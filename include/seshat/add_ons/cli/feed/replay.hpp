@@ -200,6 +200,11 @@ class FeedReplay {
   }
   // Returns how far the WAL may be replayed. Later commits may depend on changes that are not archived.
   [[nodiscard]] std::uint64_t wal_end() const { return index_.wal_end; }
+  // Returns whether the archive has all changes up to a time or a change that was named.
+  [[nodiscard]] bool reaches_wanted_time() const {
+    return index_.complete_until_ms >= until_ms_ ||
+           (options_.first_excluded_change && index_.gap.empty());
+  }
   // Checks the restored SQL. Adds the batches that it has deleted too early to `deleted_batches`.
   [[nodiscard]] Result<void> check_sql(const postgres::DatabaseRestorer& sql,
                                        std::set<std::uint32_t>& deleted_batches,
@@ -224,13 +229,15 @@ class FeedReplay {
     const auto since_backup_ms = [this](std::uint64_t ms) {
       return ms - std::min(ms, info_.taken_at_ms);
     };
+    std::uint64_t sql_end_ms = end_ms;  // the time of the first batch that SQL lacks
     feed::FeedMerge merge(
         index_,
         [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
           const Words note = entry.note("outbox");
-          return is_excluded_change(shard, offset) ||
-                 (sql != nullptr && !note.empty() &&
-                  !sql->has_replayed_claim(feed::number_at(note, 0)));
+          const bool lacks_claim =
+              sql != nullptr && !note.empty() && !sql->has_replayed_claim(feed::number_at(note, 0));
+          if (lacks_claim) sql_end_ms = std::min(sql_end_ms, entry.time_ms);
+          return lacks_claim || is_excluded_change(shard, offset);
         },
         [&](const feed::Entry& entry) {
           count += entry.commands.size();
@@ -240,10 +247,21 @@ class FeedReplay {
         });
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged.error();
     if (Result<void> merged = merge.run_up_to(planned_offsets_); !merged) return merged.error();
+    if (sql_end_ms + kMaxDistanceMs < end_ms) {
+      const std::string text =
+          "the restored SQL ends early, and so the keys end at " +
+          format_iso_time_us(sql_end_ms * 1000) +
+          ", although later changes are archived. --without-sql restores those";
+      if (!options_.is_forced) return Error{text + "; --force accepts the loss"};
+      err << "seshat: " << text << "\n";
+    }
     return std::max(std::min(end_ms, merge.complete_until_ms()), info_.taken_at_ms);
   }
 
  private:
+  // How far the ends of keys and SQL may be apart, as in the alert SeshatFeedArchiveIsBehind.
+  static constexpr std::uint64_t kMaxDistanceMs = 60'000;
+
   [[nodiscard]] static backup::FeedFolder folder_next_to(const std::string& location,
                                                          const backup::BackupInfo& info) {
     const std::size_t slash = location.rfind('/');
@@ -258,7 +276,6 @@ class FeedReplay {
   // Both archives end a little apart, so the last commits may be left out silently.
   [[nodiscard]] Result<void> check_later_commits(postgres::DatabaseRestorer::CommitRange commits,
                                                  std::ostream& err) const {
-    constexpr std::uint64_t kMaxSqlLeadMs = 60'000;  // as in the alert SeshatFeedArchiveIsBehind
     if (commits.first_us == 0) return {};
     const std::uint64_t keys_end_ms = std::max(index_.complete_until_ms, info_.taken_at_ms);
     const std::uint64_t common_end_ms = std::min(commits.first_us / 1000, keys_end_ms);
@@ -269,7 +286,7 @@ class FeedReplay {
       return {};
     }
     if (common_end_ms + feed::kMaxLagMs >= std::min(until_ms_, keys_end_ms) &&
-        commits.last_us / 1000 <= keys_end_ms + kMaxSqlLeadMs)
+        commits.last_us / 1000 <= keys_end_ms + kMaxDistanceMs)
       return {};
     return Error{text + ", because `seshat backup --feed` had stopped, or reached no node with " +
                  "SQL. Name that time; --force restores SQL up to " +
@@ -284,11 +301,10 @@ class FeedReplay {
                                   info_.feed_positions, until_ms_);
     if (!index) return index.error();
     index_ = *std::move(index);
-    const bool is_complete = until_ms_ == feed::kLatestMs ? index_.gap.empty()
-                                                          : index_.complete_until_ms >= until_ms_ ||
-                                                                until_ms_ <= info_.taken_at_ms;
-    if (is_complete || options_.is_forced || (options_.first_excluded_change && index_.gap.empty()))
-      return {};
+    const bool is_complete = until_ms_ == feed::kLatestMs
+                                 ? index_.gap.empty()
+                                 : reaches_wanted_time() || until_ms_ <= info_.taken_at_ms;
+    if (is_complete || options_.is_forced) return {};
     return Error{"not all changes of the keys are archived" + describe_end() + ". Name that time" +
                  (index_.gap.empty() ? ", or say --until latest" : ", or use a newer backup") +
                  "; --force restores the keys as far as they are there, and SQL up to your time"};

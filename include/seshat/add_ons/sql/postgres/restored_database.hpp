@@ -72,7 +72,8 @@ class DatabaseRestorer {
     Lsn end_lsn = 0;  // no commit that begins here or later is replayed
     // The replay ends with the first commit that claims one of these.
     std::set<std::uint32_t> batches;
-    bool ignores_end_lsn = false;  // later commits are replayed, too
+    bool ignores_end_lsn = false;    // later commits are replayed, too
+    bool are_keys_complete = false;  // they are archived up to the wanted time
   };
   // Unix times; both are 0 if there is no such commit.
   struct CommitRange {
@@ -281,7 +282,9 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
     last_commit_at_us = std::max(last_commit_at_us, record->committed_at_us);
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
-  if (outbox_limit_ && !outbox_limit_->ignores_end_lsn && position >= outbox_limit_->end_lsn)
+  // The archive of keys knows how far the WAL went at the wanted time, unless it has ended earlier.
+  if (outbox_limit_ && outbox_limit_->are_keys_complete && position >= outbox_limit_->end_lsn &&
+      (!outbox_limit_->ignores_end_lsn || commits_beyond_limit_.first_us == 0))
     return {};
   const bool has_gap = archive_reader_->has_wal_after(position);
   if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
