@@ -7,8 +7,7 @@
 // The window of started requests has two limits:
 //   capacity   how many commands like the last ones the state machine runs in kMaxBacklogMs
 //   ramp       grows in steps, because the next commands may be slower. It takes a step after each
-//              sample. A sample needs a commit, so the ramp also grows while a commit takes long,
-//              unless slow commands are expected.
+//              sample. A sample needs a commit, so the ramp also doubles while a commit takes long.
 //
 // Threads: none inside.
 #ifndef SESHAT_SERVICE_PACE_HPP
@@ -35,21 +34,20 @@ class Pace {
     if (command_ms >= kMaxSampleMs) on_slow_command(now_ms);
     sample_ms_ += command_ms;
     sample_count_ += request_count;
-    job_began_at_ms_ = now_ms;
+    job_began_at_ms_ = idle_since_ms_ = now_ms;
     if (sample_count_ >= window() || sample_ms_ >= kMaxSampleMs) end_sample(now_ms);
   }
-  // Call this after starting commands. Those of an earlier burst say little about the next one.
+  // Call this after starting commands. Fast ones of an earlier burst say little about the next one.
   void on_started(std::uint64_t now_ms, std::size_t started_count, bool do_more_wait) {
-    if (started_count == 0) begin_sample();
+    if (started_count == 0 && sample_ms_ < kMinSampleMs) begin_sample();
     peak_count_ = std::max(peak_count_, started_count);
     if (2 * started_count >= window()) last_used_at_ms_ = now_ms;
     if (now_ms - last_used_at_ms_ >= kMaxBacklogMs)
       ramp_ = std::max(std::min(window(), kFirstWindow), 2 * started_count);
-    if (!do_more_wait || is_busy() || started_count < window() || now_ms < expects_slow_until_ms_)
-      ramp_held_since_ms_ = now_ms;
-    if (now_ms - ramp_held_since_ms_ < kMaxRampStepMs) return;
+    if (!do_more_wait || is_busy() || started_count < window()) idle_since_ms_ = now_ms;
+    if (now_ms - idle_since_ms_ < (expects_slow_commands(now_ms) ? 2 : 1) * kDoublingMs) return;
     ramp_ = std::min(2 * ramp_, kMaxWindow);
-    ramp_held_since_ms_ = now_ms;
+    idle_since_ms_ = now_ms;
   }
 
   [[nodiscard]] bool is_busy() const { return job_count_ != 0; }
@@ -71,11 +69,14 @@ class Pace {
   static constexpr std::uint64_t kMinSampleMs = 10;  // a shorter sample sets no limit
   static constexpr std::uint64_t kMaxSampleMs = 100;
   static constexpr std::uint64_t kSlowMemoryMs = 5'000;
-  // Nine of these steps reach kMaxWindow. That leaves time for two commits before a request times out.
-  static constexpr std::uint64_t kMaxRampStepMs = 175;
+  // Nine doublings reach kMaxWindow. That leaves time for two commits before a request times out.
+  static constexpr std::uint64_t kDoublingMs = 175;
 
   // Returns how many commands may have started without having run.
   [[nodiscard]] std::size_t window() const { return std::min(capacity_, ramp_); }
+  [[nodiscard]] bool expects_slow_commands(std::uint64_t now_ms) const {
+    return now_ms < expects_slow_until_ms_;
+  }
   // One slow command may be an exception. After two, more are likely.
   void on_slow_command(std::uint64_t now_ms) {
     if (now_ms < remembers_slow_until_ms_) expects_slow_until_ms_ = now_ms + kSlowMemoryMs;
@@ -84,21 +85,19 @@ class Pace {
   void begin_sample() { sample_count_ = peak_count_ = sample_ms_ = 0; }
   // The ramp's steps are small after slow commands, because the next slow one may be near.
   void end_sample(std::uint64_t now_ms) {
-    ramp_ = ramp_ < kFirstWindow
-                ? ramp_ + (ramp_ + 1) / 2
-                : std::clamp(std::max(ramp_, 4 * peak_count_), kFirstWindow, kMaxWindow);
+    const bool is_careful = ramp_ < kFirstWindow || expects_slow_commands(now_ms);
+    ramp_ = is_careful ? ramp_ + (ramp_ + 1) / 2 : std::max(ramp_, 4 * peak_count_);
     capacity_ = sample_ms_ < kMinSampleMs
                     ? kMaxWindow
                     : std::max<std::size_t>(sample_count_ * kMaxBacklogMs / sample_ms_, 1);
-    ramp_ = std::min(ramp_, capacity_);
+    ramp_ = std::min({ramp_, capacity_, kMaxWindow});
     last_used_at_ms_ = now_ms;
     begin_sample();
   }
 
   std::size_t capacity_ = kMaxWindow;
   std::size_t ramp_ = kFirstWindow;
-  std::uint64_t ramp_held_since_ms_ =
-      0;                               // commands have waited for an idle state machine since then
+  std::uint64_t idle_since_ms_ = 0;  // the state machine waits for a commit, and commands for room
   std::uint64_t last_used_at_ms_ = 0;  // the ramp falls back if half of the window stays free
   std::uint64_t remembers_slow_until_ms_ = 0;
   std::uint64_t expects_slow_until_ms_ = 0;

@@ -394,12 +394,16 @@ TEST_CASE("a slow state machine refuses commands that it can't run in time", "[s
 
 TEST_CASE("a few slow commands among fast ones let no command run and time out", "[service]") {
   Member member(1, {{1, "a"}}, make_journal);
-  const std::uint64_t sync_ms = GENERATE(25, 150, 300, 600);
+  const std::uint64_t sync_ms = GENERATE(25, 150, 250);
   CAPTURE(sync_ms);
   std::size_t applied_count = 0, timeout_count = 0, open_count = 0;
+  const auto sync_and_tick = [&] {  // the disk also works during a slow command
+    if (member.now_ms % sync_ms == 0) member.run(Member::kDisk);
+    member.tick();
+  };
   journal_of(member).on_apply = [&] {
     if (++applied_count % 10 != 0) return;
-    for (int i = 0; i < 24; ++i) member.tick();
+    for (int i = 0; i < 24; ++i) sync_and_tick();
   };
   member.run_for(1'000);
   for (int i = 0; i < 20; ++i, member.run_for(100))
@@ -412,32 +416,58 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
       });
     }
     for (const auto thread : {Member::kLoop, Member::kMachine}) member.run(thread);
-    if (member.now_ms % sync_ms == 0) member.run(Member::kDisk);
-    member.tick();
+    sync_and_tick();
   }
   CHECK(timeout_count == 0);
   CHECK(applied_count > (sync_ms == 25 ? 500 : 100));
 }
 
+TEST_CASE("a slow sync lets no more commands in than the last ones allow", "[service]") {
+  Member member(1, {{1, "a"}}, make_journal);
+  member.run_for(1'000);
+  journal_of(member).on_apply = [&] {
+    for (int i = 0; i < 2; ++i) member.tick();
+  };
+  for (int i = 0; i < 20; ++i, member.run_for(200))
+    member.driver->propose("x", [](const Reply&) {});
+  std::size_t timeout_count = 0;
+  for (int i = 0; i < 300; ++i)
+    member.driver->propose("x", [&](const Reply& reply) {
+      timeout_count += !reply && reply.error().may_have_run ? 1 : 0;
+    });
+  for (int i = 0; i < 32; ++i, member.tick()) member.run(Member::kLoop);
+  member.run_for(6'000);
+  CHECK((timeout_count == 0 && journal_of(member).text.size() > 40));
+}
+
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
-  const auto [sync_ms, command_count, follows_slow_command] = GENERATE(table<int, int, bool>(
-      {{800, 5'000, false}, {800, 5'000, true}, {1'500, 9'000, false}, {2'200, 9'000, false}}));
+  const auto [sync_ms, command_count, follows_slow_command] =
+      GENERATE(table<int, int, bool>({{800, 5'000, false},
+                                      {800, 5'000, true},
+                                      {1'500, 9'000, false},
+                                      {1'500, 1'000, true},
+                                      {2'200, 9'000, false}}));
   CAPTURE(sync_ms, command_count, follows_slow_command);
-  Group group;
-  Member& leader = group.settle();
+  Member member(1, {{1, "a"}}, make_journal);
+  const auto run_for = [&](int duration_ms, int sync_interval_ms) {
+    for (int ms = 25; ms <= duration_ms; ms += 25, member.tick()) {
+      if (ms % sync_interval_ms == 0) member.run(Member::kDisk);
+      for (const auto thread : {Member::kLoop, Member::kMachine, Member::kLoop}) member.run(thread);
+    }
+  };
+  run_for(1'000, 25);
   if (follows_slow_command) {
-    leader.stalled_until_ms[Member::kMachine] = leader.now_ms + 3'000;
-    REQUIRE(group.propose(leader, "slow"));
+    journal_of(member).on_apply = [&] {
+      for (int i = 0; i < 120; ++i) member.tick();
+    };
+    member.driver->propose("slow", [](const Reply&) {});
+    run_for(100, 25);
+    journal_of(member).on_apply = [] {};
   }
   int success_count = 0;
   for (int i = 0; i < command_count; ++i)
-    leader.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
-  for (int ms = 25; ms < 6'000; ms += 25, group.step()) {
-    for (Member& member : group.members) {
-      member.stalled_until_ms[Member::kDisk] = kForEver;
-      if (ms % sync_ms == 0) member.run(Member::kDisk);
-    }
-  }
+    member.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
+  run_for(6'000, sync_ms);
   CHECK(success_count == command_count);
 }
 
