@@ -588,6 +588,8 @@ class Store final : public Storage {
   ThreadPool key_lookup_pool_;
   // Limits how many shards apply log entries at the same time.
   ConcurrencyLimit concurrent_apply_limit_{kMaxConcurrentShardApplies};
+  GroupId last_busy_shard_;  // only the event loop uses these two
+  Stopwatch since_other_shard_was_busy_;
   ThreadPool background_pool_;  // one thread for long work without a deadline
 };
 
@@ -734,9 +736,14 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
   if (id == kSystemGroup || has_failed() || write_behind_flusher_.is_buffer_full(group) ||
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
-  if (database_.options().applies_in_parallel && database_.shard_count() > 1 &&
-      group.leave_to_applier_if_long(entries.size()))
-    return std::nullopt;
+  // A change of threads pays only while several shards are busy.
+  if (database_.options().applies_in_parallel && group.is_long_batch(entries.size())) {
+    constexpr std::uint64_t kBusyUs = 100'000;
+    if (std::exchange(last_busy_shard_, id) != id) since_other_shard_was_busy_ = {};
+    group.may_be_quick =
+        database_.shard_count() > 1 && since_other_shard_was_busy_.elapsed_us() < kBusyUs;
+    if (group.may_be_quick) return std::nullopt;
+  }
   const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);
   if (outcomes) on_batch_applied(group, stopwatch, entries.size());

@@ -1,5 +1,6 @@
 """Busy shards apply their writes on their own threads, if the node has more than one (docs/concurrency.md)."""
 
+import re
 import select
 from pathlib import Path
 
@@ -35,17 +36,18 @@ def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster
     client, calls = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys]
     client.read_all(calls * 10)
     assert applier_share(node, lambda: [client.call(*call) for call in calls * 100]) < 0.1
+    assert applier_share(node, lambda: [client.read_all(calls[:1] * 16) for _ in range(1000)]) < 0.3  # only one shard is busy
     share = applier_share(node, lambda: [client.read_all(calls * 16) for _ in range(100)])
     assert share > 0.3 if threads > 1 else share < 0.1
-    assert {ask(node.port, "GET", key) for key in keys} == {("$", b"1710")}
+    assert [int(ask(node.port, "GET", key)[1]) for key in keys] == [17_710, 1710, 1710, 1710]
 
 
 def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_cluster):
     """At most four shards apply slow entries at once."""
-    cluster, keys = start_cluster(6, 1, ["--applications", "--node.threads=2"]), keys_of_shards(6)
+    cluster, keys = start_cluster(7, 1, ["--applications", "--node.threads=2"]), keys_of_shards(7)
     cluster.await_writes(keys)
     [node] = cluster.running()
-    bystander, batch = Connection(node.port), [("EVAL", SCRIPT, 1, keys[5])] * 16
+    bystander, batch = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys[5:]] * 16
     bystander.read_all(batch * 2)
     slow_clients = [Connection(node.port) for _ in range(5)]
     for client, key in zip(slow_clients, keys):
@@ -54,3 +56,14 @@ def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_
     while cpu_seconds(node.process.pid) < began_s + 4:
         bystander.read_all(batch)
     assert not select.select([client._socket for client in slow_clients], [], [], 0)[0], "a slow script has ended first"
+
+
+def test_the_appliers_share_one_limit_for_their_compiled_scripts(start_cluster):
+    cluster, keys = start_cluster(16, 1, ["--applications", "--node.threads=2", "--storage.memory_mb=256"]), keys_of_shards(16)
+    cluster.await_writes(keys)
+    [node] = cluster.running()
+    client = Connection(node.port)
+    for number in range(60):
+        sha = client.call("SCRIPT", "LOAD", f"local a = {number} {SCRIPT}")[1]
+        client.read_all([("EVALSHA", sha, 1, key) for key in keys] * 8)
+    assert int(re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())[1]) < 160 << 10

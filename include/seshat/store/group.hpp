@@ -83,9 +83,9 @@ class StoreGroup {
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
   // Returns true if a batch will take so long that passing it to the applier costs little beside it.
   // A single entry stays on the event loop, so a lone client never waits for another thread.
-  [[nodiscard]] bool leave_to_applier_if_long(std::size_t entry_count) {
+  [[nodiscard]] bool is_long_batch(std::size_t entry_count) const {
     constexpr std::uint64_t kMinBatchNs = 50'000;
-    return may_be_quick = entry_count > 1 && entry_count * apply_ns_per_entry >= kMinBatchNs;
+    return entry_count > 1 && entry_count * apply_ns_per_entry >= kMinBatchNs;
   }
   // Applies committed entries on `apply_thread`, reading from disk as needed. Applies only a prefix
   // of `entries` if their output would be too large. After an error, the store can't continue.
