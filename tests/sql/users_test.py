@@ -109,16 +109,23 @@ def test_logins_that_wait_for_a_locked_database_leave_room_for_others(start_clus
 
 
 @pytest.mark.waits
-def test_a_session_ends_when_its_reply_cannot_be_sent(start_cluster):
-    node = start_cluster(1).primary()
-    count = lambda: node.superuser("SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'DO %pg_sleep%'")[0][0]  # noqa: E731
-    query = b"DO $$ BEGIN PERFORM pg_advisory_lock(1); RAISE NOTICE ''; PERFORM pg_sleep(3600); END $$\0"
-    with contextlib.closing(node.connect()) as holder, socket.create_connection((HOST, node.sql_port), 10) as client:
-        holder.cursor().execute("SELECT pg_advisory_lock(1)")  # delays the notice until the client has left
-        client.sendall(startup("user", "app", "client_connection_check_interval", "0") + b"Q" + struct.pack("!I", len(query) + 4) + query)
-        require(count, "the query runs")
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    require(lambda: count() == 0, "the query has ended with its client", 20)
+def test_a_backend_that_outlives_its_client_keeps_its_slot(start_cluster):
+    """This one can't end, because it must drop a temporary table whose parent is locked."""
+    node = start_cluster(1, {"sql.max_connections": 2}).primary()
+    waits_for = lambda kind: node.superuser(f"SELECT FROM pg_locks WHERE NOT granted AND locktype = '{kind}'")  # noqa: E731
+    node.sql("CREATE TABLE parent ()")
+    with contextlib.closing(node.connect()) as holder:
+        holder.cursor().execute("SELECT pg_advisory_lock(1)")  # delays a reply until the client has left
+        with socket.create_connection((HOST, node.sql_port), 10) as client:
+            query = b"CREATE TEMP TABLE t () INHERITS (parent); COMMIT; SELECT pg_advisory_lock(1)\0"
+            client.sendall(startup("user", "app", "client_connection_check_interval", "0") + b"Q" + struct.pack("!I", len(query) + 4) + query)
+            require(lambda: waits_for("advisory"), "the query runs")
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        holder.cursor().execute("BEGIN; LOCK parent IN ACCESS SHARE MODE; SELECT pg_advisory_unlock(1)")
+        require(lambda: waits_for("relation"), "the backend's exit waits")
+        contains(refusal(node, "SELECT"), "too many SQL connections")
+        holder.cursor().execute("COMMIT")
+        require(lambda: node.try_sql("SELECT"), "the slot is free")
 
 
 @pytest.mark.long

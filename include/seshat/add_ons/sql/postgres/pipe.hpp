@@ -128,10 +128,14 @@ class Socket final : public Pipe {
 #endif
     return answer;
   }
-  // Sends SIGTERM to that process, unless one side has closed the socket.
+  // Sends SIGTERM to that process, if the socket is open.
   void terminate_peer() const {
+    if (peer_pid_ > 0 && is_open()) ::kill(peer_pid_, SIGTERM);
+  }
+  // Returns false once either side has closed both directions.
+  [[nodiscard]] bool is_open() const {
     pollfd hang_up{socket_handle_.fd(), 0, 0};
-    if (peer_pid_ > 0 && ::poll(&hang_up, 1, 0) == 0) ::kill(peer_pid_, SIGTERM);
+    return ::poll(&hang_up, 1, 0) == 0;
   }
 
   [[nodiscard]] std::string_view read() override { return receive(0).value_or(""); }

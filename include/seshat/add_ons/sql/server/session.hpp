@@ -17,6 +17,7 @@
 
 #include <atomic>
 #include <chrono>
+#include <csignal>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -25,6 +26,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <utility>
 
 #include "seshat/add_ons/sql/postgres/connection.hpp"
@@ -125,8 +127,8 @@ class Session {
         is_passwordless_login_ &&
         environment_.redis_bridge.acl_status() == sql::RedisBridge::AclStatus::kRestricted;
     const bool must_stop = status.group_view.is_stopping && server_pipe_ != nullptr;
-    if ((has_server_lost_role || is_password_now_required || must_stop) &&
-        !has_ended_.exchange(true)) {
+    if (has_server_lost_role || must_stop) must_end_now_ = true;
+    if ((must_end_now_ || is_password_now_required) && !has_ended_.exchange(true)) {
       disconnect_deadline_ms_ = environment_.clock.now_ms() + kFatalErrorSendTimeoutMs;
       server_pipe_->close();
     }
@@ -134,16 +136,14 @@ class Session {
       connection_.client_pipe->close();
   }
   void abort() {
-    const std::lock_guard lock(mutex_);
-    has_ended_ = true;
-    if (server_pipe_) server_pipe_->close();
-    connection_.client_pipe->close();
+    must_end_now_ = true;
+    close_pipes();
   }
 
-  // Also ends the session's backend. One that waits for a lock, or runs a query, may not notice that
-  // its socket is closed. It would then keep a connection of PostgreSQL that the node does not count.
-  void abort_with_backend() {
-    if (const std::lock_guard lock(mutex_); local_server_socket_)
+  // Also ends the backend of a login. One that waits for a lock does not notice that its socket is
+  // closed. After the login, the signal could end a commit's wait for the replicas.
+  void abort_login() {
+    if (const std::lock_guard lock(mutex_); local_server_socket_ && !has_logged_in_)
       local_server_socket_->terminate_peer();
     abort();
   }
@@ -225,6 +225,12 @@ class Session {
   [[nodiscard]] bool is_tcp_client() const {
     return connection_.endpoint_kind == EndpointKind::kPrimaryPort ||
            connection_.endpoint_kind == EndpointKind::kReplicaPort;
+  }
+  void close_pipes() {
+    const std::lock_guard lock(mutex_);
+    has_ended_ = true;
+    if (server_pipe_) server_pipe_->close();
+    connection_.client_pipe->close();
   }
   void set_disconnect_deadline(std::uint64_t deadline_ms) {
     const std::lock_guard lock(mutex_);
@@ -311,6 +317,7 @@ class Session {
 
   std::mutex mutex_;  // guards writes to the members below
   std::atomic<bool> has_ended_{false};
+  std::atomic<bool> must_end_now_{false};  // without waiting for the backend
   // Where the session's traffic goes, such as the local primary or a tunnel to another node.
   ServerRoute server_route_ = ServerRoute::kNone;
   Term term_at_connect_;
@@ -702,7 +709,10 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
                [this](std::string_view&) { return await_request_approved(); }},
               {std::bind_front(&Session::try_approve_replies, this),
                std::bind_front(&Session::await_replies_approved, this)});
-  relay.run(unprocessed_input_, [this] {
+  bool does_backend_run_on = false;
+  relay.run(unprocessed_input_, [&] {
+    does_backend_run_on =
+        backend_pid_ != 0 && local_server_socket_ && local_server_socket_->is_open();
     if (can_inject_error_ && (has_ended_ || !has_client_sent_terminate_)) {
       if (is_drained_)
         error_to_send_on_close_ = {"57P01",
@@ -711,8 +721,11 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
       send_fatal_error(error_to_send_on_close_.value_or(primary_lost_error()));
     }
     client_pipe_->half_close();
-    abort_with_backend();
+    close_pipes();
   });
+  // A backend can outlive its client. It keeps its slot, as it keeps a connection of PostgreSQL.
+  while (does_backend_run_on && !must_end_now_ && ::kill(static_cast<pid_t>(backend_pid_), 0) == 0)
+    std::this_thread::sleep_for(std::chrono::milliseconds(20));
   return std::nullopt;
 }
 

@@ -286,7 +286,7 @@ inline bool SessionRegistry::try_make_room_for_client() {
       unauthenticated_connections_.next_to_close();
   if (!session_id_to_close || client_session_count_ >= max_client_sessions_ + 64) return false;
   unauthenticated_connections_.remove(*session_id_to_close);
-  running_sessions_.at(*session_id_to_close).session->abort_with_backend();
+  running_sessions_.at(*session_id_to_close).session->abort_login();
   return true;
 }
 
