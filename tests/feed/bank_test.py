@@ -111,6 +111,12 @@ def start_bank(cleanup, count, skews_s=SKEWS_S, settings=None):
     return cluster
 
 
+def await_wal_archive(node, wal):
+    [(end,)] = node.superuser("SELECT pg_current_wal_flush_lsn()")
+    has_it = lambda file: node.superuser(f"SELECT '{file.read_text().split()[1]}'::pg_lsn >= '{end}'") == [(True,)]  # noqa: E731
+    require(lambda: any(map(has_it, wal.rglob("end"))), "the WAL is archived")
+
+
 def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder):
     cluster = start_bank(cleanup, 1)
     node, wal = cluster.nodes[0], cluster.directory / "wal"
@@ -140,6 +146,7 @@ def test_sql_restores_beyond_the_archive_of_keys_only_with_force(cleanup, folder
     with Archiver(folder, [node]) as archiver:
         await_archive(node, lambda: None, -600)
     node.sql("UPDATE vault SET last = 5")
+    await_wal_archive(node, wal)
     node.stop(signal.SIGTERM)
     for source in archiver.to, shutil.copy(next(archiver.to.glob("*.backup")), folder):
         with Cluster(1, starts=False) as copy:
@@ -157,17 +164,22 @@ def test_an_early_end_of_the_archive_of_sql_drops_no_keys_in_silence(cleanup, fo
     node, wal = cluster.nodes[0], folder / "stale"
     with Archiver(folder, [node]) as archiver:
         node.sql("UPDATE vault SET last = 1")
-        require(lambda: list((cluster.directory / "wal").rglob("end")) and "lag_seconds 0" in node.page("/metrics"), "the WAL is archived")
+        await_wal_archive(node, cluster.directory / "wal")
         node.pause()
         shutil.copytree(cluster.directory / "wal", wal)
         node.process.send_signal(signal.SIGCONT)
         node.sql("SELECT seshat.at_commit('INCR', 'from SQL')")
+        moment_ms = int(time.time() + 10) * 1000
         await_archive(node, lambda: node.redis("INCR", "plain"), 50)
         await_archive(node, lambda: node.redis("INCR", "plain"), 12)
     words = ["restore", archiver.to, "--data-dir", folder / "copy", "--archive", wal, "--until", "latest"]
     assert "--without-sql restores those" in refused(seshat(*words))
     forced = seshat(*words, "--force")
     assert forced.returncode == 0 and "--without-sql restores those" in forced.stderr
+    words = ["restore", archiver.to, "--data-dir", folder / "second", "--archive", wal, "--until", moment_ms]
+    assert "--force restores the keys beyond it" in refused(seshat(*words))
+    forced = seshat(*words, "--force")
+    assert forced.returncode == 0 and "the archive of SQL ends before that of the keys" in forced.stderr
 
 
 @pytest.mark.long
@@ -177,6 +189,7 @@ def test_force_hides_no_gap_or_early_end_of_the_archive_of_sql(cleanup, folder):
     with Archiver(folder, [node]) as archiver:
         backup = shutil.copy(next(archiver.to.glob("*.backup")), folder)
     node.sql("CREATE TABLE large AS SELECT repeat('x', 1000) FROM generate_series(1, 70000)")
+    await_wal_archive(node, wal)
     node.stop(signal.SIGTERM)
     words = ["restore", backup, "--data-dir", folder / "copy", "--archive", wal, "--force", "--until"]
     assert "the archive ends before" in refused(seshat(*words, int(time.time() + 60) * 1000))

@@ -211,6 +211,8 @@ class FeedReplay {
                                        std::ostream& err) const {
     if (Result<void> checked = check_later_commits(sql.commits_beyond_limit(), err); !checked)
       return checked;
+    if (sql.lacks_known_wal())
+      err << "seshat: the archive of SQL ends before that of the keys, so it may lack commits\n";
     if (!deleted_batches.empty()) return {};  // SQL has ended with the first of them
     for (const auto& [batch, position] : omitted_rows_) {
       if (sql.has_replayed_claim(batch) && !sql.has_outbox_row(batch, position))

@@ -102,6 +102,8 @@ class DatabaseRestorer {
   }
   // Returns the commits that were asked for, but lie beyond OutboxLimit::end_lsn.
   [[nodiscard]] CommitRange commits_beyond_limit() const { return commits_beyond_limit_; }
+  // Returns whether the archive ends before OutboxLimit::end_lsn.
+  [[nodiscard]] bool lacks_known_wal() const { return lacks_known_wal_; }
   // Records that the restored keys have the effect of a row. `position` is that within its batch.
   void on_outbox_row_executed(std::uint64_t batch, std::uint64_t position, bool has_failed) {
     if (const auto found = claimed_batches_.find(batch); found != claimed_batches_.end())
@@ -162,6 +164,7 @@ class DatabaseRestorer {
   // True if the WAL contains a prepared transaction. PostgreSQL may then reread earlier WAL files.
   bool must_keep_replayed_wal_ = false;
   std::optional<OutboxLimit> outbox_limit_;
+  bool lacks_known_wal_ = false;
   CommitRange commits_beyond_limit_;
   std::map<std::uint16_t, std::bitset<1 << 16>> replayed_xids_;  // by their upper half
   struct ClaimedBatch {
@@ -283,7 +286,8 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
     must_keep_replayed_wal_ = must_keep_replayed_wal_ || record->is_prepare;
   }
   // The archive of keys knows how far the WAL went at the wanted time, unless it has ended earlier.
-  if (outbox_limit_ && outbox_limit_->are_keys_complete && position >= outbox_limit_->end_lsn &&
+  lacks_known_wal_ = outbox_limit_ && position < outbox_limit_->end_lsn;
+  if (outbox_limit_ && outbox_limit_->are_keys_complete && !lacks_known_wal_ &&
       (!outbox_limit_->ignores_end_lsn || commits_beyond_limit_.first_us == 0))
     return {};
   const bool has_gap = archive_reader_->has_wal_after(position);
@@ -291,9 +295,13 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   const std::string last_commit_text =
       last_commit_at_us == 0 ? "it adds no commit to this backup"
                              : "its last commit is from " + format_iso_time_us(last_commit_at_us);
+  const bool can_force = lacks_known_wal_ && outbox_limit_->are_keys_complete;
+  if (!has_gap && can_force && outbox_limit_->ignores_end_lsn) return {};
   if (!has_gap)
-    return Error{"the archive ends before " + format_iso_time_us(until_us) + "; " +
-                 last_commit_text + ". Use --until latest"};
+    return Error{
+        "the archive ends before " + format_iso_time_us(until_us) + "; " + last_commit_text +
+        (can_force ? ". Name that time; --force restores the keys beyond it, up to your time"
+                   : ". Use --until latest")};
   return Error{"the archive has a gap: " + archive_reader_->segment_name_at(position) +
                " is missing or damaged in the folder of every node. Before the gap, " +
                last_commit_text +
