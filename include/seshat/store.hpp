@@ -69,6 +69,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <future>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -385,7 +386,13 @@ class Store final : public Storage {
     Result<std::vector<Outcome>> outcomes = [&]() -> Result<std::vector<Outcome>> {
       // A quick batch needs no permit, so it never waits for the slow entries of other shards.
       if (group.may_be_quick.exchange(false)) {
-        if (auto quick = group.try_apply_in_memory(entries, awaited)) return *std::move(quick);
+        const auto result = std::make_shared<std::promise<std::optional<std::vector<Outcome>>>>();
+        auto future = result->get_future();
+        quick_apply_pool_.post([&, result] {
+          stopwatch = {};
+          result->set_value(group.try_apply_in_memory(entries, awaited));
+        });
+        if (auto quick = future.get()) return *std::move(quick);
       }
       std::unique_lock permit(concurrent_apply_limit_, std::defer_lock);
       if (group.kind == GroupKind::kData) permit.lock();
@@ -588,8 +595,9 @@ class Store final : public Storage {
   ThreadPool key_lookup_pool_;
   // Limits how many shards apply log entries at the same time.
   ConcurrencyLimit concurrent_apply_limit_{kMaxConcurrentShardApplies};
-  GroupId last_busy_shard_;  // only the event loop uses these two
-  Stopwatch since_other_shard_was_busy_;
+  // Applies the quick batches of busy shards, while their appliers wait. Each thread that runs
+  // scripts has its own cache of them, so a few threads are better than one for each shard.
+  ThreadPool quick_apply_pool_;
   ThreadPool background_pool_;  // one thread for long work without a deadline
 };
 
@@ -687,6 +695,7 @@ inline void Store::start(StoreEvents& events) {
          fail_after_write_error("applied changes could not be written: " + status.ToString());
        }});
   key_lookup_pool_.start(database_.options().key_lookup_thread_count, "seshat-reader");
+  quick_apply_pool_.start(database_.options().quick_apply_thread_count, "seshat-quick");
   storage_thread_ = std::thread([this] { run_storage_thread(); });
   for (Group& group : groups_) group.apply_thread.start(1, "seshat-apply");
   housekeeping_thread_.start("seshat-periodic", kHousekeepingInterval,
@@ -713,6 +722,7 @@ inline void Store::stop() {
     is_stopping_ = true;
   }
   for (Group& group : groups_) group.apply_thread.stop();
+  quick_apply_pool_.stop();
   work_queue_.stop();
   if (storage_thread_.joinable()) storage_thread_.join();
   write_behind_flusher_.cancel_waits();
@@ -737,12 +747,14 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
   // A change of threads pays only while several shards are busy.
-  if (database_.options().applies_in_parallel && group.is_long_batch(entries.size())) {
-    constexpr std::uint64_t kBusyUs = 100'000;
-    if (std::exchange(last_busy_shard_, id) != id) since_other_shard_was_busy_ = {};
-    group.may_be_quick =
-        database_.shard_count() > 1 && since_other_shard_was_busy_.elapsed_us() < kBusyUs;
-    if (group.may_be_quick) return std::nullopt;
+  if (quick_apply_pool_.thread_count() != 0 && group.is_long_batch(entries.size())) {
+    for (const Group& other : groups_) {
+      if (other.id == id || other.kind != GroupKind::kData ||
+          other.log.last_index().value <= other.applied_index)
+        continue;
+      group.may_be_quick = true;
+      return std::nullopt;
+    }
   }
   const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);

@@ -19,7 +19,7 @@ def applier_share(node, work):
 
     def times_ns():
         tasks = {task: int((task / "schedstat").read_text().split()[0]) for task in Path(f"/proc/{node.process.pid}/task").iterdir()}
-        return (sum(ns for task, ns in tasks.items() if (task / "comm").read_text() == "seshat-apply\n"),
+        return (sum(ns for task, ns in tasks.items() if (task / "comm").read_text() in ("seshat-apply\n", "seshat-quick\n")),
                 sum(ns for task, ns in tasks.items() if task.name == str(node.process.pid)))  # fmt: skip
 
     before = times_ns()
@@ -36,10 +36,10 @@ def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster
     client, calls = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys]
     client.read_all(calls * 10)
     assert applier_share(node, lambda: [client.call(*call) for call in calls * 100]) < 0.1
-    assert applier_share(node, lambda: [client.read_all(calls[:1] * 16) for _ in range(1000)]) < 0.3  # only one shard is busy
+    assert applier_share(node, lambda: [client.read_all([call] * 16) for call in calls * 250]) < 0.3  # one shard is busy at a time
     share = applier_share(node, lambda: [client.read_all(calls * 16) for _ in range(100)])
     assert share > 0.3 if threads > 1 else share < 0.1
-    assert [int(ask(node.port, "GET", key)[1]) for key in keys] == [17_710, 1710, 1710, 1710]
+    assert [int(ask(node.port, "GET", key)[1]) for key in keys] == [5710] * 4
 
 
 def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_cluster):
@@ -58,7 +58,7 @@ def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_
     assert not select.select([client._socket for client in slow_clients], [], [], 0)[0], "a slow script has ended first"
 
 
-def test_the_appliers_share_one_limit_for_their_compiled_scripts(start_cluster):
+def test_many_busy_shards_do_not_each_keep_the_compiled_scripts(start_cluster):
     cluster, keys = start_cluster(16, 1, ["--applications", "--node.threads=2", "--storage.memory_mb=256"]), keys_of_shards(16)
     cluster.await_writes(keys)
     [node] = cluster.running()

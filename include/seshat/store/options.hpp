@@ -66,8 +66,8 @@ struct StoreOptions {
   // The store's budget of file descriptors. Half is for tables that stay open, and the rest for
   // logs, compactions and snapshots.
   std::size_t max_open_files = 1024;
-  // Whether several shards apply long batches on their own threads, and not on the event loop.
-  bool applies_in_parallel = false;
+  // How many threads apply the long batches of several busy shards. With 0, the event loop does.
+  std::size_t quick_apply_thread_count = 0;
 
   // How long applied changes are collected before they are written to RocksDB (store/writer.hpp).
   // After a crash, the unwritten changes are applied again from the Raft log.
@@ -362,7 +362,7 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.key_lookup_thread_count =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = open_file_budget(config).store_files;
-  options.applies_in_parallel = config.node.threads > 1;
+  options.quick_apply_thread_count = config.node.threads > 1 ? config.node.threads : 0;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   return options;
 }

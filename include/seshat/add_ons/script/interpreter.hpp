@@ -25,7 +25,6 @@
 #define SESHAT_ADD_ONS_SCRIPT_INTERPRETER_HPP
 
 #include <algorithm>
-#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <lua.hpp>
@@ -82,7 +81,6 @@ struct Limits {
 class Interpreter {
  public:
   Interpreter();
-  ~Interpreter() { all_script_cache_bytes -= script_cache_bytes_; }
   Interpreter(const Interpreter&) = delete;
   Interpreter& operator=(const Interpreter&) = delete;
 
@@ -176,7 +174,6 @@ class Interpreter {
   // again for each run; a library with a larger image is refused.
   static constexpr std::size_t kMaxImageBytes = 2 << 20;
   static constexpr std::size_t kMaxScriptCacheBytes = 16 << 20;  // total size of all cached images
-  static constexpr std::size_t kMinScriptCacheBytes = 1 << 20;
   // The memory limit while compiling. It is not configurable, because nodes compile the same script
   // at different times. If the limit changed in between, the script could fail on only some nodes.
   static constexpr std::size_t kMaxCompileMemoryBytes = 16 << 20;
@@ -200,11 +197,8 @@ class Interpreter {
   Arena::Image initial_image_;
   std::map<std::string, CachedScript, std::less<>> script_cache_;
   std::size_t script_cache_bytes_ = 0;
-  // A second size limit of the script cache. run() derives it from Limits::max_memory_bytes.
+  // The size limit of the script cache. run() derives it from Limits::max_memory_bytes.
   std::size_t max_script_cache_bytes_ = 2 * kMaxImageBytes;
-  // Many threads may have an interpreter. If their caches together exceed four times that limit, a
-  // cache that needs room shrinks to kMinScriptCacheBytes.
-  static inline std::atomic<std::size_t> all_script_cache_bytes{0};
   // The number of hits and insertions in the script cache; serves as the clock for LRU eviction.
   std::uint64_t lru_clock_ = 0;
   std::uint64_t last_run_steps_ = 0;
@@ -500,17 +494,11 @@ inline bool Interpreter::try_cache_image(const std::string& key) {
   const std::size_t size_bytes = cache_entry.image.size_bytes();
   if (size_bytes > kMaxImageBytes) return false;
   script_cache_bytes_ += size_bytes;
-  all_script_cache_bytes += size_bytes;
-  const auto is_too_large = [this] {
-    return script_cache_bytes_ > std::min(kMaxScriptCacheBytes, max_script_cache_bytes_) ||
-           (script_cache_bytes_ > kMinScriptCacheBytes &&
-            all_script_cache_bytes > 4 * max_script_cache_bytes_);
-  };
-  while (!script_cache_.empty() && (script_cache_.size() >= kMaxCachedScripts || is_too_large())) {
+  while (!script_cache_.empty() && (script_cache_.size() >= kMaxCachedScripts ||
+                                    script_cache_bytes_ > max_script_cache_bytes_)) {
     const auto least_recently_used = std::ranges::min_element(
         script_cache_, {}, [](const auto& entry) { return entry.second.last_use_tick; });
     script_cache_bytes_ -= least_recently_used->second.image.size_bytes();
-    all_script_cache_bytes -= least_recently_used->second.image.size_bytes();
     script_cache_.erase(least_recently_used);
   }
   script_cache_.emplace(key, std::move(cache_entry));
@@ -555,7 +543,7 @@ inline StopReason Interpreter::run(const ScriptCall& script, const Limits& limit
                                    resp::Writer& reply) {
   const std::size_t reply_start_offset = reply.size();
   last_run_steps_ = 0;
-  max_script_cache_bytes_ = limits.max_memory_bytes / 2;
+  max_script_cache_bytes_ = std::min(kMaxScriptCacheBytes, limits.max_memory_bytes / 2);
   const CompiledCodeInfo* const compiled =
       compile_or_restore(script, limits.must_finish_quickly, reply);
   if (compiled == nullptr) {
