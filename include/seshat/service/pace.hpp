@@ -39,7 +39,9 @@ class Pace {
   }
   // Call this after starting commands. Fast ones of an earlier burst say little about the next one.
   void on_started(std::uint64_t now_ms, std::size_t started_count, bool do_more_wait) {
-    if (started_count == 0 && sample_ms_ < kMinSampleMs) begin_sample();
+    const bool has_rested = !is_busy() && now_ms - job_began_at_ms_ >= kSlowMemoryMs;
+    if (has_rested) capacity_ = kMaxWindow;
+    if (has_rested || (started_count == 0 && sample_ms_ < kMinSampleMs)) begin_sample();
     peak_count_ = std::max(peak_count_, started_count);
     if (2 * started_count >= window()) last_used_at_ms_ = now_ms;
     if (now_ms - last_used_at_ms_ >= kMaxBacklogMs)
@@ -83,10 +85,20 @@ class Pace {
     remembers_slow_until_ms_ = now_ms + kSlowMemoryMs;
   }
   void begin_sample() { sample_count_ = peak_count_ = sample_ms_ = 0; }
-  // The ramp's steps are small after slow commands, because the next slow one may be near.
+  // The ramp's steps are small after slow commands, because the next slow one may be near. But it
+  // returns at once to what the recent mix of commands allows.
   void end_sample(std::uint64_t now_ms) {
     const bool is_careful = ramp_ < kFirstWindow || expects_slow_commands(now_ms);
     ramp_ = is_careful ? ramp_ + (ramp_ + 1) / 2 : std::max(ramp_, 4 * peak_count_);
+    mix_count_ += sample_count_;
+    mix_ms_ += sample_ms_;
+    if (is_careful)
+      ramp_ = std::max<std::size_t>(
+          ramp_, mix_count_ * kMaxBacklogMs / std::max(mix_ms_, kMaxBacklogMs / 2));
+    if (mix_ms_ > 4 * kMaxBacklogMs || mix_count_ > kMaxWindow) {
+      mix_count_ /= 2;
+      mix_ms_ /= 2;
+    }
     capacity_ = sample_ms_ < kMinSampleMs
                     ? kMaxWindow
                     : std::max<std::size_t>(sample_count_ * kMaxBacklogMs / sample_ms_, 1);
@@ -108,6 +120,9 @@ class Pace {
   std::size_t sample_count_ = 0;
   std::uint64_t sample_ms_ = 0;
   std::size_t peak_count_ = 0;
+  // The mix: the sums of the samples, in which older ones count less.
+  std::size_t mix_count_ = 0;
+  std::uint64_t mix_ms_ = 0;
 };
 
 }  // namespace seshat::service

@@ -422,6 +422,22 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
   CHECK(applied_count > (sync_ms == 25 ? 500 : 100));
 }
 
+TEST_CASE("pairs of slow commands do not throttle a light load", "[service]") {
+  Member member(1, {{1, "a"}}, make_journal);
+  member.run_for(1'000);
+  std::size_t applied_count = 0, failure_count = 0;
+  journal_of(member).on_apply = [&] {
+    for (int i = ++applied_count % 1'000 < 2 ? 6 : 0; i > 0; --i) member.tick();
+  };
+  for (std::uint64_t sent_until_ms = member.now_ms; member.now_ms < 20'000; member.tick()) {
+    for (; sent_until_ms < member.now_ms; ++sent_until_ms)
+      member.driver->propose("x", [&](const Reply& reply) { failure_count += reply ? 0 : 1; });
+    for (const auto thread : {Member::kLoop, Member::kMachine}) member.run(thread);
+    if (member.now_ms % 100 == 0) member.run(Member::kDisk);
+  }
+  CHECK((failure_count == 0 && applied_count > 18'000));
+}
+
 TEST_CASE("a slow sync lets no more commands in than the last ones allow", "[service]") {
   Member member(1, {{1, "a"}}, make_journal);
   member.run_for(1'000);
