@@ -104,9 +104,9 @@ class Socket final : public Pipe {
         ::send(socket_handle_.fd(), bytes.data(), bytes.size(), MSG_NOSIGNAL | MSG_DONTWAIT);
     if (bytes_sent != static_cast<ssize_t>(bytes.size())) close();
   }
-  // Sends `request` over a Unix socket, and returns the first byte of the answer, or 0. On Linux, it
-  // also learns which process has answered.
-  [[nodiscard]] char ask_and_learn_peer(std::string_view request) {
+  // Sends `request` over a Unix socket, and returns whether the answer is the byte `expected`. If so,
+  // it learns on Linux which process has answered.
+  [[nodiscard]] bool ask_and_learn_peer(std::string_view request, char expected) {
     char answer = 0;
     iovec buffer{&answer, 1};
     msghdr message{};
@@ -119,14 +119,14 @@ class Socket final : public Pipe {
     constexpr int kOn = 1;
     ::setsockopt(socket_handle_.fd(), SOL_SOCKET, SO_PASSCRED, &kOn, sizeof kOn);
 #endif
-    if (!write(request)) return 0;
+    if (!write(request)) return false;
     while (::recvmsg(socket_handle_.fd(), &message, 0) < 0 && errno == EINTR) {
     }
 #ifdef __linux__
-    if (const cmsghdr* header = CMSG_FIRSTHDR(&message); header != nullptr)
+    if (const cmsghdr* header = CMSG_FIRSTHDR(&message); header != nullptr && answer == expected)
       peer_pid_ = reinterpret_cast<const ucred*>(CMSG_DATA(header))->pid;
 #endif
-    return answer;
+    return answer == expected;
   }
   // Sends SIGTERM to that process, if the socket is open.
   void terminate_peer() const {

@@ -589,7 +589,7 @@ inline Session::MaybeFatalError Session::log_in() {
   // PostgreSQL names the backend only after the login. But the backend itself declines TLS.
   const std::string tls_request =
       pgwire::MessageBuilder().add_integer(pgwire::kTlsRequestCode, 4).to_startup_packet();
-  if (local_server_socket_ && local_server_socket_->ask_and_learn_peer(tls_request) != 'N')
+  if (local_server_socket_ && !local_server_socket_->ask_and_learn_peer(tls_request, 'N'))
     return make_cannot_connect_error("the primary is changing, or can't start a process");
   (void)server_pipe_->write(
       pgwire::encode_startup_message(first_packet_.parameters, first_packet_.version));
