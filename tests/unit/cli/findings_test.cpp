@@ -197,14 +197,16 @@ TEST_CASE("what other nodes say about this one is found", "[cli][doctor]") {
 }
 
 TEST_CASE("a node of 1.2 hears only of the changes that concern it", "[cli][doctor]") {
-  cli::OldNodeReplies node{"seshat_version:1.2.0\r\nraft_cluster_version:1.2\r\nraft_shards:1\r\n",
-                           {"user web on +@all -@dangerous", "user backups on -@all +seshat.backup",
-                            "user ready on +@all -@dangerous +sentinel"}};
+  cli::OldNodeReplies node{
+      "seshat_version:1.2.0\r\nraft_cluster_version:1.2\r\nraft_shards:1\r\n",
+      {"user web on +@all -@dangerous +sentinel|myid", "user backups on -@all +seshat.backup",
+       "user ops on -@all +@admin", "user ready on +@all -@dangerous +sentinel"}};
   Config config;
   CHECK(cli::diagnose(node, config).size() == 1);  // there is a way back
   config.client.mode = ServerMode::kStandalone;
   CHECK_THAT(shown(cli::diagnose(node, config)), StartsWith("WARNING  in 2.0, the user backups ") &&
                                                      ContainsSubstring("note     2.0 refuses") &&
+                                                     ContainsSubstring("user ops") &&
                                                      !ContainsSubstring("user web"));
   node.info += "cmdstat_cluster|slots:calls=1\r\ncmdstat_sentinel|masters:calls=1\r\n";
   CHECK_THAT(shown(cli::diagnose(node, config)),

@@ -61,13 +61,12 @@ namespace detail {
   Findings findings;
   for (const std::string& line : node.acl_list) {
     const std::vector<std::string_view> words = split(line, " ");
-    const auto has_rule = [&](std::string_view prefix) {
-      return std::ranges::any_of(words, [&](auto word) { return word.starts_with(prefix); });
-    };
+    const auto has_rule = [&](std::string_view rule) { return std::ranges::contains(words, rule); };
     if (words.size() < 2 || has_rule("+sentinel")) continue;
     const bool loses_masters = has_rule("-@dangerous") && node.has_served("sentinel|masters");
-    const bool runs_tools = config.client.mode != ServerMode::kCluster &&
-                            (has_rule("+seshat.backup") || has_rule("+seshat.import"));
+    const bool runs_tools =
+        config.client.mode != ServerMode::kCluster && !has_rule("+@all") &&
+        (line.contains("+seshat.backup") || line.contains("+seshat.import") || has_rule("+@admin"));
     if (!loses_masters && !runs_tools) continue;
     const std::string name = escape_control_characters(words[1]);
     findings.push_back({Severity::kWarning,
