@@ -290,10 +290,7 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   if (outbox_limit_ && outbox_limit_->are_keys_complete && !lacks_known_wal_ &&
       (!outbox_limit_->ignores_end_lsn || commits_beyond_limit_.first_us == 0))
     return {};
-  // A copy of a growing archive can name a later end than it has. That is no gap for these keys.
-  const bool has_gap = outbox_limit_ && outbox_limit_->end_lsn != 0 && !lacks_known_wal_
-                           ? archive_reader_->find_record_after(position).has_value()
-                           : archive_reader_->has_wal_after(position);
+  const bool has_gap = archive_reader_->has_wal_after(position);
   if (last_commit_at_us == until_us || (until_us == kUntilLatestCommit && !has_gap)) return {};
   const std::string last_commit_text =
       last_commit_at_us == 0 ? "it adds no commit to this backup"
