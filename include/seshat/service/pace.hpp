@@ -44,8 +44,10 @@ class Pace {
     if (has_rested || (started_count == 0 && sample_ms_ < kMinSampleMs)) begin_sample();
     peak_count_ = std::max(peak_count_, started_count);
     if (2 * started_count >= window()) last_used_at_ms_ = now_ms;
-    if (now_ms - last_used_at_ms_ >= kMaxBacklogMs)
+    if (now_ms - last_used_at_ms_ >= kMaxBacklogMs) {
       ramp_ = std::max(std::min(window(), kFirstWindow), 2 * started_count);
+      mix_count_ = mix_ms_ = 0;
+    }
     if (!do_more_wait || is_busy() || started_count < window()) idle_since_ms_ = now_ms;
     if (now_ms - idle_since_ms_ < (expects_slow_commands(now_ms) ? 2 : 1) * kDoublingMs) return;
     ramp_ = std::min(2 * ramp_, kMaxWindow);
@@ -90,15 +92,13 @@ class Pace {
   void end_sample(std::uint64_t now_ms) {
     const bool is_careful = ramp_ < kFirstWindow || expects_slow_commands(now_ms);
     ramp_ = is_careful ? ramp_ + (ramp_ + 1) / 2 : std::max(ramp_, 4 * peak_count_);
-    mix_count_ += sample_count_;
-    mix_ms_ += sample_ms_;
+    const std::uint64_t age_s = std::min<std::uint64_t>(now_ms / 1000 - mix_second_, 31);
+    mix_count_ = (mix_count_ >> age_s) + sample_count_;
+    mix_ms_ = (mix_ms_ >> age_s) + sample_ms_;
+    mix_second_ = now_ms / 1000;
     if (is_careful)
       ramp_ = std::max<std::size_t>(
           ramp_, mix_count_ * kMaxBacklogMs / std::max(mix_ms_, kMaxBacklogMs / 2));
-    if (mix_ms_ > 4 * kMaxBacklogMs || mix_count_ > kMaxWindow) {
-      mix_count_ /= 2;
-      mix_ms_ /= 2;
-    }
     capacity_ = sample_ms_ < kMinSampleMs
                     ? kMaxWindow
                     : std::max<std::size_t>(sample_count_ * kMaxBacklogMs / sample_ms_, 1);
@@ -120,9 +120,10 @@ class Pace {
   std::size_t sample_count_ = 0;
   std::uint64_t sample_ms_ = 0;
   std::size_t peak_count_ = 0;
-  // The mix: the sums of the samples, in which older ones count less.
+  // The mix: the sums of the samples, which are halved each second.
   std::size_t mix_count_ = 0;
   std::uint64_t mix_ms_ = 0;
+  std::uint64_t mix_second_ = 0;
 };
 
 }  // namespace seshat::service

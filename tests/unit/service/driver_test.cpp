@@ -396,6 +396,9 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
   Member member(1, {{1, "a"}}, make_journal);
   const std::uint64_t sync_ms = GENERATE(25, 150, 250);
   CAPTURE(sync_ms);
+  member.run_for(1'000);
+  for (int i = 0; i < 5'000; ++i) member.driver->propose("long ago", [](const Reply&) {});
+  member.run_for(7'000);
   std::size_t applied_count = 0, timeout_count = 0, open_count = 0;
   const auto sync_and_tick = [&] {  // the disk also works during a slow command
     if (member.now_ms % sync_ms == 0) member.run(Member::kDisk);
@@ -405,7 +408,6 @@ TEST_CASE("a few slow commands among fast ones let no command run and time out",
     if (++applied_count % 10 != 0) return;
     for (int i = 0; i < 24; ++i) sync_and_tick();
   };
-  member.run_for(1'000);
   for (int i = 0; i < 20; ++i, member.run_for(100))
     member.driver->propose("x", [](const Reply&) {});
   while (member.now_ms < 60'000) {
