@@ -15,6 +15,7 @@
 #ifndef SESHAT_ADD_ONS_SQL_SERVER_SESSION_HPP
 #define SESHAT_ADD_ONS_SQL_SERVER_SESSION_HPP
 
+#include <algorithm>
 #include <atomic>
 #include <chrono>
 #include <csignal>
@@ -724,8 +725,10 @@ inline Session::MaybeFatalError Session::relay_until_closed() {
     close_pipes();
   });
   // A backend can outlive its client. It keeps its slot, as it keeps a connection of PostgreSQL.
-  while (does_backend_run_on && !must_end_now_ && ::kill(static_cast<pid_t>(backend_pid_), 0) == 0)
-    std::this_thread::sleep_for(std::chrono::milliseconds(20));
+  for (int pause_ms = 1;
+       does_backend_run_on && !must_end_now_ && ::kill(static_cast<pid_t>(backend_pid_), 0) == 0;
+       pause_ms = std::min(pause_ms + 1, 50))
+    std::this_thread::sleep_for(std::chrono::milliseconds(pause_ms));
   return std::nullopt;
 }
 
