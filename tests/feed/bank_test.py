@@ -180,6 +180,7 @@ def test_an_early_end_of_the_archive_of_sql_drops_no_keys_in_silence(cleanup, fo
     assert "--force restores the keys beyond it" in refused(seshat(*words))
     forced = seshat(*words, "--force")
     assert forced.returncode == 0 and "the archive of SQL ends before that of the keys" in forced.stderr
+    assert "--without-sql restores those" in forced.stderr
 
 
 @pytest.mark.long

@@ -249,12 +249,13 @@ class FeedReplay {
         });
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged.error();
     if (Result<void> merged = merge.run_up_to(planned_offsets_); !merged) return merged.error();
-    if (sql_end_ms + kMaxDistanceMs < end_ms) {
+    if (sql_end_ms + kMaxDistanceMs < end_ms || (sql_end_ms < end_ms && sql->lacks_known_wal())) {
       const std::string text =
           "the restored SQL ends early, and so the keys end at " +
           format_iso_time_us(sql_end_ms * 1000) +
           ", although later changes are archived. --without-sql restores those";
-      if (!options_.is_forced) return Error{text + "; --force accepts the loss"};
+      if (!options_.is_forced && sql_end_ms + kMaxDistanceMs < end_ms)
+        return Error{text + "; --force accepts the loss"};
       err << "seshat: " << text << "\n";
     }
     return std::max(std::min(end_ms, merge.complete_until_ms()), info_.taken_at_ms);

@@ -298,10 +298,11 @@ inline Result<void> DatabaseRestorer::find_target_commit(std::uint64_t until_us)
   const bool can_force = lacks_known_wal_ && outbox_limit_->are_keys_complete;
   if (!has_gap && can_force && outbox_limit_->ignores_end_lsn) return {};
   if (!has_gap)
-    return Error{
-        "the archive ends before " + format_iso_time_us(until_us) + "; " + last_commit_text +
-        (can_force ? ". Name that time; --force restores the keys beyond it, up to your time"
-                   : ". Use --until latest")};
+    return Error{"the archive ends before " + format_iso_time_us(until_us) + "; " +
+                 last_commit_text +
+                 (can_force ? ". Name that time; --force restores the keys beyond it, up to your "
+                              "time or to an at_commit that SQL lacks"
+                            : ". Use --until latest")};
   return Error{"the archive has a gap: " + archive_reader_->segment_name_at(position) +
                " is missing or damaged in the folder of every node. Before the gap, " +
                last_commit_text +
