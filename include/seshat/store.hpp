@@ -22,7 +22,7 @@
 // (store/writer.hpp). No sync is needed: after a crash, entries are applied again from the durable
 // log. The event loop applies entries itself if that needs no disk access (try_apply_now);
 // otherwise the group's applier does. Each applier is a thread, so a slow entry delays neither the
-// log nor another group. With several shards and cores, the appliers also take the long batches.
+// log nor another group. While several shards are busy, a few shared threads take the long batches.
 //
 // Log compaction: the store first writes the buffered changes to RocksDB. Then it writes a record
 // with the log's new start. Once that record is durable, the entries before the new start are
