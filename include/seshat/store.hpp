@@ -69,7 +69,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
-#include <future>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -386,13 +385,8 @@ class Store final : public Storage {
     Result<std::vector<Outcome>> outcomes = [&]() -> Result<std::vector<Outcome>> {
       // A quick batch needs no permit, so it never waits for the slow entries of other shards.
       if (group.may_be_quick.exchange(false)) {
-        const auto result = std::make_shared<std::promise<std::optional<std::vector<Outcome>>>>();
-        auto future = result->get_future();
-        quick_apply_pool_.post([&, result] {
-          stopwatch = {};
-          result->set_value(group.try_apply_in_memory(entries, awaited));
-        });
-        if (auto quick = future.get()) return *std::move(quick);
+        auto quick = group.try_apply_on(quick_apply_pool_, entries, awaited, stopwatch);
+        if (quick) return *std::move(quick);
       }
       std::unique_lock permit(concurrent_apply_limit_, std::defer_lock);
       if (group.kind == GroupKind::kData) permit.lock();
@@ -747,15 +741,8 @@ inline std::optional<std::vector<Outcome>> Store::try_apply_now(
       StoreCompactor::has_compaction_backlog(group))
     return std::nullopt;
   // A change of threads pays only while several shards are busy.
-  if (quick_apply_pool_.thread_count() != 0 && group.is_long_batch(entries.size())) {
-    for (const Group& other : groups_) {
-      if (other.id == id || other.kind != GroupKind::kData ||
-          other.log.last_index().value <= other.applied_index)
-        continue;
-      group.may_be_quick = true;
-      return std::nullopt;
-    }
-  }
+  if (quick_apply_pool_.thread_count() != 0 && groups_.leave_to_applier(group, entries.size()))
+    return std::nullopt;
   const Stopwatch stopwatch;
   std::optional<std::vector<Outcome>> outcomes = group.try_apply_in_memory(entries, awaited);
   if (outcomes) on_batch_applied(group, stopwatch, entries.size());

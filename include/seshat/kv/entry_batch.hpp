@@ -5,6 +5,8 @@
 #ifndef SESHAT_KV_ENTRY_BATCH_HPP
 #define SESHAT_KV_ENTRY_BATCH_HPP
 
+#include <algorithm>
+#include <cstddef>
 #include <cstdint>
 #include <span>
 #include <string>
@@ -12,9 +14,11 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/budget.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/cluster/state_machine.hpp"
 #include "seshat/format/codec.hpp"
+#include "seshat/format/records.hpp"
 #include "seshat/kv/state_digests.hpp"
 
 namespace seshat {
@@ -29,6 +33,49 @@ struct BatchCost {
 };
 
 namespace detail {
+
+// Applying a log entry may use this much memory, plus room for copies of its arguments. The
+// limit must be the same on every replica.
+inline constexpr std::uint64_t kBaseEntryMemoryLimitBytes = 64ULL << 20;
+inline constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
+// The memory limit for an entry that is applied on the event loop.
+inline constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
+// Work limits (base/budget.hpp). Log entries are applied in batches, so one slow entry would
+// delay the replies to all others. An entry above kSlowEntryWorkThreshold therefore starts a new
+// batch.
+inline constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
+// The work limit for one entry that is applied on the event loop.
+inline constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
+
+// Returns a log entry's limits for memory and work. An entry that exceeds them is retried at the
+// start of the next batch. If it was already first in its batch, it fails.
+// `must_finish_quickly` means that the entry is applied on the event loop.
+[[nodiscard]] inline Budget budget_for_operation(const Operation& operation,
+                                                 std::size_t entry_bytes, bool must_finish_quickly,
+                                                 bool is_first_in_batch) {
+  if (must_finish_quickly) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
+  Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
+  // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
+  const bool has_work_limit =
+      (!is_set_or_delete(operation.type) || !operation.carried_reads.empty()) &&
+      operation.type != OperationType::kRemoveExpired;
+  if (has_work_limit) {
+    budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
+    budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
+  }
+  if (!is_first_in_batch) {
+    budget.max_work_units = kSlowEntryWorkThreshold;
+  } else if (has_work_limit) {
+    constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
+    std::uint64_t max_lua_steps =
+        operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
+    if (operation.step_budget == StepBudget::kSmall)
+      max_lua_steps = std::min(max_lua_steps, Operation::kDefaultMaxSteps);
+    budget.max_work_units = std::max(max_lua_steps * kWorkPerLuaInstruction,
+                                     kMaxValueCopies * operation.max_value_size_bytes);
+  }
+  return budget;
+}
 
 inline std::string_view entry_payload(const raft::Entry& entry) {
   return entry.data ? std::string_view(*entry.data) : std::string_view();

@@ -157,12 +157,6 @@ class KeyValueStateMachine final : public StateMachine {
                                             const ApplyOptions& options, BatchCost& cost);
   [[nodiscard]] Result<Outcome> apply_decoded_entry(Batch& batch, const raft::Entry& entry,
                                                     const ApplyOptions& options, BatchCost& cost);
-  // Returns an operation's memory and work limits. `must_finish_quickly` means that the entry is
-  // applied on the event loop. `is_first_in_batch` means that the entry is the first of its batch.
-  [[nodiscard]] static Budget budget_for_operation(const Operation& operation,
-                                                   std::size_t entry_bytes,
-                                                   bool must_finish_quickly,
-                                                   bool is_first_in_batch);
   // Adds a log entry's memory use and work to `cost`, and decides whether more log entries fit into
   // the current batch. Also sets `outcome.was_slow`.
   static void add_entry_cost(Keyspace& keyspace, Outcome& outcome, const ApplyOptions& options,
@@ -206,20 +200,9 @@ class KeyValueStateMachine final : public StateMachine {
 
   // free_large_buffers() frees the argument vector if its capacity exceeds this.
   static constexpr std::size_t kMaxRetainedArgumentCapacity = 1024;
-  // Applying a log entry may use this much memory, plus room for copies of its arguments. The
-  // limit must be the same on every replica.
-  static constexpr std::uint64_t kBaseEntryMemoryLimitBytes = 64ULL << 20;
-  static constexpr std::uint64_t kOverheadPerChangedRowBytes = 100;
-  // The memory limit for an entry that is applied on the event loop.
-  static constexpr std::uint64_t kEventLoopMemoryLimitBytes = 4ULL << 20;
-  // Work limits (base/budget.hpp). Log entries are applied in batches, so one slow entry would
-  // delay the replies to all others. An entry above kSlowEntryWorkThreshold therefore starts a new
-  // batch. An entry above kBatchEndingWorkThreshold is the last of its batch.
-  static constexpr std::uint64_t kSlowEntryWorkThreshold = 8ULL << 20;
+  // An entry with more work is the last of its batch.
   static constexpr std::uint64_t kBatchEndingWorkThreshold = 2ULL << 20;
   static constexpr std::uint64_t kMaxBatchWorkUnits = 32ULL << 20;
-  // The work limit for one entry that is applied on the event loop.
-  static constexpr std::uint64_t kEventLoopEntryWorkLimit = 4ULL << 20;
   // The work limit for a batch of log entries that is applied on the event loop.
   static constexpr std::uint64_t kEventLoopBatchWorkLimit = 16ULL << 20;
   // The work charged for each RESP value in a transaction's replies. The charge covers parsing the
@@ -430,8 +413,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_decoded_entry(Batch& batch,
     move_change_recorder_.begin_log_entry(batch, *access_state_writer_->ownership, state_);
   Keyspace keyspace(is_recording_key_move ? move_change_recorder_ : batch, state_, entry.index,
                     scratch_buffers_,
-                    budget_for_operation(decoded_operation_, payload.size(),
-                                         options.must_finish_quickly, cost.is_first_entry));
+                    detail::budget_for_operation(decoded_operation_, payload.size(),
+                                                 options.must_finish_quickly, cost.is_first_entry));
   if (is_recording_key_move) keyspace.attach_observer(move_change_recorder_);
   if (has_stored_access_state)
     keyspace.set_collection_id_prefix(access_state_writer_->ownership->collection_id_prefix);
@@ -533,7 +516,7 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& ou
       std::min(budgeted_rows.used_work_units(), budgeted_rows.budget().max_work_units);
   const std::uint64_t work_units =
       charged_work_units + keyspace.script_compile_tracker().uncharged_work_units;
-  outcome.was_slow = charged_work_units > kSlowEntryWorkThreshold;
+  outcome.was_slow = charged_work_units > detail::kSlowEntryWorkThreshold;
   cost.size_bytes += outcome.reply.size() + outcome.called_commands.size() +
                      outcome.carried_replies.size() + keyspace.written_bytes();
   cost.work_units += work_units;
@@ -542,36 +525,6 @@ inline void KeyValueStateMachine::add_entry_cost(Keyspace& keyspace, Outcome& ou
           ? cost.work_units > kEventLoopBatchWorkLimit
           : cost.work_units > kMaxBatchWorkUnits || work_units > kBatchEndingWorkThreshold;
   cost.must_end_batch = is_too_much_work || cost.size_bytes > options.max_batch_bytes;
-}
-
-// Returns a log entry's limits for memory and work. An entry that exceeds them is retried at the
-// start of the next batch. If it was already first in its batch, it fails.
-inline Budget KeyValueStateMachine::budget_for_operation(const Operation& operation,
-                                                         std::size_t entry_bytes,
-                                                         bool must_finish_quickly,
-                                                         bool is_first_in_batch) {
-  if (must_finish_quickly) return {kEventLoopMemoryLimitBytes, kEventLoopEntryWorkLimit, true};
-  Budget budget{kBaseEntryMemoryLimitBytes + 4 * (entry_bytes + operation.max_value_size_bytes)};
-  // SET and DEL are too small to need a work limit. remove_expired_keys() limits itself.
-  const bool has_work_limit =
-      (!is_set_or_delete(operation.type) || !operation.carried_reads.empty()) &&
-      operation.type != OperationType::kRemoveExpired;
-  if (has_work_limit) {
-    budget.max_memory_bytes = std::max(budget.max_memory_bytes, operation.max_memory_bytes);
-    budget.changed_row_overhead_bytes = kOverheadPerChangedRowBytes;
-  }
-  if (!is_first_in_batch) {
-    budget.max_work_units = kSlowEntryWorkThreshold;
-  } else if (has_work_limit) {
-    constexpr std::uint64_t kMaxValueCopies = 8;  // allow copying a maximum-size value 8 times
-    std::uint64_t max_lua_steps =
-        operation.max_steps != 0 ? operation.max_steps : Operation::kDefaultMaxSteps;
-    if (operation.step_budget == StepBudget::kSmall)
-      max_lua_steps = std::min(max_lua_steps, Operation::kDefaultMaxSteps);
-    budget.max_work_units = std::max(max_lua_steps * kWorkPerLuaInstruction,
-                                     kMaxValueCopies * operation.max_value_size_bytes);
-  }
-  return budget;
 }
 
 inline Result<Outcome> KeyValueStateMachine::apply_with_carried_reads(const EntryContext& context) {
@@ -780,8 +733,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_commit_step(const EntryContex
         {operation, keyspace, context.options, context.is_reply_awaited}, shard_transaction);
   };
   const auto compute_budget = [&](const Operation& operation, std::size_t size_bytes) {
-    return budget_for_operation(operation, size_bytes, context.options.must_finish_quickly,
-                                context.is_first_in_batch);
+    return detail::budget_for_operation(operation, size_bytes, context.options.must_finish_quickly,
+                                        context.is_first_in_batch);
   };
   return CommitStepApplier{context.keyspace, state_, access_state_writer_, run_shard_transaction,
                            compute_budget}

@@ -18,6 +18,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <future>
 #include <memory>
 #include <mutex>
 #include <optional>
@@ -25,6 +26,7 @@
 #include <utility>
 #include <vector>
 
+#include "seshat/base/histogram.hpp"
 #include "seshat/base/result.hpp"
 #include "seshat/base/thread_pool.hpp"
 #include "seshat/cluster/snapshot_io.hpp"
@@ -81,6 +83,17 @@ class StoreGroup {
   // the state machine fails. The caller then uses apply_with_disk_reads(), which reports errors.
   [[nodiscard]] std::optional<std::vector<Outcome>> try_apply_in_memory(
       const std::vector<raft::Entry>& entries, const AwaitedEntries& awaited_entries);
+  // Does the same on a thread of `pool`, and waits for it. Restarts `stopwatch` when the work begins.
+  [[nodiscard]] auto try_apply_on(ThreadPool& pool, const std::vector<raft::Entry>& entries,
+                                  const AwaitedEntries& awaited_entries, Stopwatch& stopwatch) {
+    const auto result = std::make_shared<std::promise<std::optional<std::vector<Outcome>>>>();
+    auto future = result->get_future();
+    pool.post([&, result] {
+      stopwatch = {};
+      result->set_value(try_apply_in_memory(entries, awaited_entries));
+    });
+    return future.get();
+  }
   // Returns true if a batch will take so long that passing it to the applier costs little beside it.
   // A single entry stays on the event loop, so a lone client never waits for another thread.
   [[nodiscard]] bool is_long_batch(std::size_t entry_count) const {
@@ -376,6 +389,16 @@ class StoreGroups {
   [[nodiscard]] static std::nullptr_t end() { return nullptr; }
   // Returns the group `id`, or null if it is not open.
   [[nodiscard]] StoreGroup* find(GroupId id) const { return groups_by_id_.at(id.value); }
+  // Returns true, and sets `may_be_quick`, if a batch is long and another shard has entries to apply.
+  [[nodiscard]] bool leave_to_applier(StoreGroup& group, std::size_t entry_count) const {
+    if (!group.is_long_batch(entry_count)) return false;
+    for (const StoreGroup& other : *this) {
+      if (other.id != group.id && other.kind == GroupKind::kData &&
+          other.log.last_index().value > other.applied_index)
+        return group.may_be_quick = true;
+    }
+    return false;
+  }
 
   void add(std::unique_ptr<StoreGroup> group) {
     groups_in_insertion_order_[owned_groups_.size()] = groups_by_id_.at(group->id.value) =
