@@ -459,13 +459,14 @@ TEST_CASE("a slow sync lets no more commands in than the last ones allow", "[ser
 }
 
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
-  const auto [sync_ms, command_count, follows_slow_command] =
-      GENERATE(table<int, int, bool>({{800, 5'000, false},
-                                      {800, 5'000, true},
-                                      {1'500, 9'000, false},
-                                      {1'500, 1'000, true},
-                                      {2'200, 9'000, false}}));
-  CAPTURE(sync_ms, command_count, follows_slow_command);
+  const auto [sync_ms, command_count, slow_count, slow_ms] =
+      GENERATE(table<int, int, int, int>({{700, 3'000, 2, 125},
+                                          {800, 5'000, 0, 0},
+                                          {800, 5'000, 1, 3'000},
+                                          {1'500, 9'000, 0, 0},
+                                          {1'500, 1'000, 1, 3'000},
+                                          {2'200, 9'000, 0, 0}}));
+  CAPTURE(sync_ms, command_count, slow_count, slow_ms);
   Member member(1, {{1, "a"}}, make_journal);
   const auto run_for = [&](int duration_ms, int sync_interval_ms) {
     for (int ms = 25; ms <= duration_ms; ms += 25, member.tick()) {
@@ -474,14 +475,12 @@ TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
     }
   };
   run_for(1'000, 25);
-  if (follows_slow_command) {
-    journal_of(member).on_apply = [&] {
-      for (int i = 0; i < 120; ++i) member.tick();
-    };
+  journal_of(member).on_apply = [&] {
+    for (int ms = 0; ms < slow_ms; ms += 25) member.tick();
+  };
+  for (int i = 0; i < slow_count; ++i, run_for(100, 25))
     member.driver->propose("slow", [](const Reply&) {});
-    run_for(100, 25);
-    journal_of(member).on_apply = [] {};
-  }
+  journal_of(member).on_apply = [] {};
   int success_count = 0;
   for (int i = 0; i < command_count; ++i)
     member.driver->propose("x", [&](const Reply& reply) { success_count += reply ? 1 : 0; });
