@@ -10,7 +10,7 @@
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
-#include <cstdio>
+#include <format>
 #include <memory>
 #include <optional>
 #include <set>
@@ -38,10 +38,7 @@ inline constexpr std::string_view kRedisPseudoDatabase = "keys";
 
 // Formats a WAL position as PostgreSQL does: "16/B374D848".
 [[nodiscard]] inline std::string format_lsn(sql::Lsn position) {
-  std::array<char, 24> text{};
-  std::snprintf(text.data(), text.size(), "%X/%X", static_cast<unsigned>(position >> 32),
-                static_cast<unsigned>(position));
-  return text.data();
+  return std::format("{:X}/{:X}", position >> 32, position & 0xffffffff);
 }
 // Parses the hex digits at the beginning of `text`. Returns 0 if there are none.
 [[nodiscard]] inline std::uint64_t parse_leading_hex(std::string_view text) {

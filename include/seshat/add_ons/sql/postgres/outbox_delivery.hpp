@@ -25,6 +25,7 @@
 #include <chrono>
 #include <cstdint>
 #include <deque>
+#include <format>
 #include <functional>
 #include <future>
 #include <map>
@@ -173,10 +174,7 @@ class OutboxDelivery {
            " AND error IS NULL AND id ";
   }
   [[nodiscard]] static std::string sql_array_of(const std::vector<std::uint64_t>& numbers) {
-    std::string text;
-    for (const std::uint64_t number : numbers)
-      text.append(text.empty() ? "" : ",") += std::to_string(number);
-    return "('{" + text + "}'::bigint[])";
+    return std::format("('{{{:n}}}'::bigint[])", numbers);
   }
 
   // The worker is a superuser, and finds the tables by name. So it first checks that no user can

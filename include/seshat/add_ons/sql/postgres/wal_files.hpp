@@ -18,6 +18,7 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
+#include <format>
 #include <map>
 #include <string>
 #include <string_view>
@@ -41,14 +42,11 @@ inline constexpr std::size_t kRecordHeaderBytes = 24;
 inline constexpr std::string_view kWalDirectory = "data/pg_wal/";
 
 [[nodiscard]] inline std::string segment_file_name(std::uint32_t timeline, Lsn position) {
-  std::string name;
-  append_hex(name, timeline, 8);
-  append_hex(name, position >> 32, 8);
-  append_hex(name, (position & 0xffffffff) / kWalSegmentBytes, 8);
-  return to_upper(name);
+  return std::format("{:08X}{:08X}{:08X}", timeline, position >> 32,
+                     (position & 0xffffffff) / kWalSegmentBytes);
 }
 [[nodiscard]] inline std::string history_file_name(std::uint32_t timeline) {
-  return segment_file_name(timeline, 0).substr(0, 8) + ".history";
+  return std::format("{:08X}.history", timeline);
 }
 
 // The WAL position at which each ancestor of a timeline ends, by timeline number.
