@@ -60,7 +60,6 @@ def wait_for_replicas(reader):
 
 def operate(reader):
     reader.type("seshat sql status", prints="primary")
-    reader.type("seshat sql log", {"[COUNT]": 5}, prints="^rmgr: ")
     reader.type("seshat backup", {"FILE": "all.backup"}, prints="and the SQL database")
     other = 3 if wait_for_replicas(reader) == 2 else 2
     reader.type("seshat transfer-leader", {"ID": other}, repeat=True)

@@ -70,7 +70,6 @@ def test_one_node(start_cluster):
     check_at_commit(node)
     check_drop_database(node)
     check_bad_clients(node)
-    contains(node.seshat("sql", "log", "1000").stdout, "COMMIT")
     contains(node.page("/metrics"), "seshat_sql_is_primary 1")
     for how, rows in ((signal.SIGKILL, 2), (signal.SIGTERM, 3)):
         with paused_outbox(node):
@@ -171,7 +170,6 @@ def test_failover(start_cluster):
         node.sql("CREATE TABLE IF NOT EXISTS t (a int)", f"INSERT INTO t VALUES ({node.id})")
     same(cluster.await_equal("SELECT sum(a) FROM t"), [(6,)])
     second = cluster.replicas()[0]
-    contains(second.seshat("sql", "log").stdout, "rmgr: ")
     same(len(second.sql("SELECT repeat('x', 5000000)")[0][0]), 5000000)
     contains(refusal(second, "SELECT seshat.at_commit('MSET', 'a', '1', 'b', '2')"), "CROSSSLOT")
     for node in (first, second):

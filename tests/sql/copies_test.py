@@ -89,8 +89,9 @@ def test_planned_handovers(start_cluster):
 def check_point_in_time(node, backup, archive):
     [(rows, moment)] = node.sql("INSERT INTO written VALUES (-1)", "SELECT count(*), now()::text FROM written")
     node.sql("DROP TABLE written")
-    pieces = int(re.search(r"committed (\d+) pieces", node.seshat("sql", "log").stdout)[1])
-    require(lambda: any(int(file.read_text()) > pieces for file in archive.glob("*/*/next-piece")), "the drop is archived")
+    [(dropped_at,)] = node.sql("SELECT pg_current_wal_flush_lsn()")
+    is_archived = lambda end: node.sql(f"SELECT '{end.read_text().split()[1]}'::pg_lsn > '{dropped_at}'") == [(True,)]
+    require(lambda: any(map(is_archived, archive.glob("*/*/end"))), "the drop is archived")
     with Cluster(1, starts=False) as restored:
 
         def restore(until):

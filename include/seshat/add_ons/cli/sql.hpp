@@ -5,7 +5,6 @@
 #ifndef SESHAT_ADD_ONS_CLI_SQL_HPP
 #define SESHAT_ADD_ONS_CLI_SQL_HPP
 
-#include <array>
 #include <memory>
 #include <ostream>
 #include <string>
@@ -47,19 +46,11 @@ namespace seshat::cli {
 [[nodiscard]] inline Result<void> check_sql_options(Options& options) {
   const std::vector<std::string>& words = options.command_words;
   if (options.is_forced && words[0] != "remove") return Error{"--force is for `seshat sql remove`"};
-  constexpr auto kActionUsages =
-      std::to_array<std::string_view>({"status", "log [COUNT]", "clone"});
   if (!sql::replacement_sql(words).empty()) return {};
   if (words[0] == "backup") return Error{"`seshat backup FILE` copies the SQL database, too"};
-  for (const std::string_view usage : kActionUsages) {
-    const std::vector<std::string_view> usage_words = split(usage, " ");
-    if (usage_words[0] != words[0]) continue;
-    const bool has_right_word_count =
-        words.size() == usage_words.size() ||
-        (usage.ends_with(']') && words.size() + 1 == usage_words.size());
-    return has_right_word_count ? Result<void>() : Error{"say: seshat sql " + std::string(usage)};
-  }
-  return Error{"'" + words[0] + "' is not an action"};
+  if (words[0] != "status" && words[0] != "clone")
+    return Error{"'" + words[0] + "' is not an action"};
+  return words.size() == 1 ? Result<void>() : Error{"say: seshat sql " + words[0]};
 }
 
 // Runs `seshat sql`, and returns the exit code.
@@ -75,17 +66,12 @@ namespace seshat::cli {
   std::unique_ptr<Client> client;
   const detail::CommandOutcome outcome = detail::call_with_retries(options, words, client, err);
   if (outcome.exit_code != kDone) return detail::report_failure(options, outcome, out, err);
-  const std::string text =
-      options.prints_json
-          ? outcome.reply.text
-          : escape_control_characters(outcome.reply.text,
-                                      options.positional_argument == "log" ? "\n" : "");
   if (options.positional_argument == "status") {
     out << (options.prints_json ? format_json_line({{"sql", &outcome.reply}})
                                 : format_sql_status_table(outcome.reply));
   } else {
-    out << (options.prints_json ? format_json_line({{"ok", true}, {"message", text}})
-                                : text + "\n");
+    out << (options.prints_json ? format_json_line({{"ok", true}, {"message", outcome.reply.text}})
+                                : escape_control_characters(outcome.reply.text) + "\n");
   }
   return kDone;
 }

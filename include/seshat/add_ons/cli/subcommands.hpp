@@ -281,9 +281,8 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
      .run = run_sql_subcommand,
      .summary = "show the PostgreSQL servers of the cluster",
      .details =
-         "  seshat sql status        the server of each node, and its problems\n"
-         "  seshat sql log [COUNT]   the last COUNT records of the WAL (default: 20)\n"
-         "  seshat sql clone         the node that is asked copies the database again\n"
+         "  seshat sql status   the server of each node, and its problems\n"
+         "  seshat sql clone    the node that is asked copies the database again\n"
          "\n"
          "`seshat backup` copies the SQL database. For roles and extensions, set\n"
          "sql.admin_password, and connect as the superuser postgres. The actions of release 1.2,\n"

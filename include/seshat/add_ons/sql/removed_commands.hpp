@@ -15,7 +15,7 @@
 namespace seshat::sql {
 
 inline constexpr std::string_view kUseSqlAdvice =
-    "nothing was done: roles and extensions are now changed in SQL. Set sql.admin_password, "
+    "nothing was done: PostgreSQL is now administered in SQL. Set sql.admin_password, "
     "connect with psql as postgres, and run:";
 
 // Returns the lines for psql that replace a subcommand such as {"keys", "shop", "on"}, or "" for
@@ -24,6 +24,9 @@ inline constexpr std::string_view kUseSqlAdvice =
   // $1 and $2 stand for the first two arguments.
   static const std::map<std::string, std::string_view> kReplacements = {
       {"users", "\\du"},
+      {"log",
+       "CREATE EXTENSION IF NOT EXISTS pg_walinspect;\nSELECT * FROM pg_get_wal_records_info("
+       "(pg_control_checkpoint()).redo_lsn, pg_current_wal_flush_lsn());"},
       {"user",
        "CREATE USER $1;\n\\password $1\nCREATE DATABASE $1 OWNER $1;\n"
        "REVOKE CONNECT ON DATABASE $1 FROM PUBLIC;"},

@@ -131,7 +131,7 @@ namespace detail {
            std::to_string(kMinSupportedMajorVersion) + " or newer" + postgres_dir_hint;
   }
   constexpr std::array kRequiredPrograms = {"initdb", "pg_basebackup", "pg_controldata",
-                                            "pg_rewind", "pg_waldump"};
+                                            "pg_rewind"};
   const auto missing_program = std::ranges::find_if(kRequiredPrograms, [&](const char* program) {
     return ::access((installation.bin_dir + "/" + program).c_str(), X_OK) != 0;
   });

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // seshat/add_ons/sql/server/commands.hpp - the subcommands of SESHAT.SQL.
 //
-//   STATUS   LOG [count]   CLONE   BACKUP BEGIN | READ id | PAUSE id | RESUME id
+//   STATUS   CLONE   BACKUP BEGIN | READ id | PAUSE id | RESUME id
 //
 // They work on any node. None of them changes a role or a database.
 //
@@ -12,7 +12,6 @@
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
-#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -26,8 +25,6 @@
 #include "seshat/add_ons/sql/postgres/base_backup.hpp"
 #include "seshat/add_ons/sql/postgres/connection.hpp"
 #include "seshat/add_ons/sql/postgres/home.hpp"
-#include "seshat/add_ons/sql/postgres/settings.hpp"
-#include "seshat/add_ons/sql/postgres/subprocess.hpp"
 #include "seshat/add_ons/sql/removed_commands.hpp"
 #include "seshat/add_ons/sql/server/status.hpp"
 #include "seshat/base/clock.hpp"
@@ -97,19 +94,15 @@ class AdminCommands {
   [[nodiscard]] Result<std::string> run_subcommand(const std::string& subcommand, Arguments args,
                                                    const ServiceStatus& status) {
     if (!status.is_accepting_clients()) return Error{status.why_not_serving()};
-    if (subcommand == "log" && args.size() <= 1)
-      return dump_wal_records(args.empty() ? "20" : args[0], status);
     if (subcommand == "clone" && args.empty()) return request_clone(status);
     if (subcommand == "backup" && args.size() == 1 && to_lower(args[0]) == "begin")
       return begin_backup(status);
     if (subcommand == "backup" && args.size() == 2)
       return run_backup_step(to_lower(args[0]), args[1]);
-    return Error{"syntax error: SESHAT.SQL STATUS | LOG [count] | CLONE | BACKUP step [id]"};
+    return Error{"syntax error: SESHAT.SQL STATUS | CLONE | BACKUP step [id]"};
   }
 
   static void write_status_reply(const ServiceStatus& status, resp::Writer& reply);
-  [[nodiscard]] Result<std::string> dump_wal_records(const std::string& count_arg,
-                                                     const ServiceStatus& status) const;
   // Asks this node to copy the database from the primary again. Fails on the leader.
   [[nodiscard]] Result<std::string> request_clone(const ServiceStatus& status) const;
   [[nodiscard]] Result<std::string> begin_backup(const ServiceStatus& status);
@@ -147,56 +140,6 @@ inline void AdminCommands::write_status_reply(const ServiceStatus& status, resp:
     reply.field("wal", postgres::format_lsn(report.wal_lsn));
     reply.field("lag-bytes", report.replay_lag_bytes);
   }
-}
-
-// Returns the last `count_arg` WAL records, as pg_waldump prints them from this node's files. A
-// failure of pg_waldump is ignored if any record was printed, because the last record may just be
-// incomplete. pg_waldump is given explicit file names, because it would otherwise open an arbitrary
-// file first, and fail if that file is empty.
-inline Result<std::string> AdminCommands::dump_wal_records(const std::string& count_arg,
-                                                           const ServiceStatus& status) const {
-  constexpr sql::Lsn kWalLookBackBytes = 1 << 20;
-  const auto record_count = parse_number<std::size_t>(count_arg);
-  if (!record_count || *record_count == 0 || *record_count > 10'000)
-    return Error{"the count must be from 1 to 10000"};
-  if (status.own_report().database_id == 0 || status.postgres_bin_dir.empty())
-    return Error{"this node has no copy of the database: ask another one"};
-  const sql::WalMetadata& wal_metadata = status.group_view.wal_metadata;
-  const sql::Timeline timeline = wal_metadata.current_timeline();
-  const postgres::WalFiles wal_files(environment_.home);
-  // Start reading at the beginning of a WAL file. PostgreSQL may switch to the next file early, so
-  // the end of a file may hold no records.
-  const auto segment_start_before_wal_end = [&](sql::Lsn distance_bytes) {
-    const sql::Lsn look_back_lsn =
-        wal_metadata.end_lsn - std::min(wal_metadata.end_lsn, distance_bytes);
-    return std::max(timeline.start_lsn, look_back_lsn - look_back_lsn % sql::kWalSegmentBytes);
-  };
-  const sql::Lsn start_lsn = segment_start_before_wal_end(
-      wal_files.has_all_segments(timeline.number, segment_start_before_wal_end(kWalLookBackBytes),
-                                 wal_metadata.end_lsn)
-          ? kWalLookBackBytes
-          : 1);
-  std::deque<std::string> record_lines;
-  const auto collect_record = [&](std::string_view line) {
-    if (line.starts_with("rmgr:")) record_lines.emplace_back(line);
-    if (record_lines.size() > *record_count) record_lines.pop_front();
-  };
-  const Result<void> waldump_result = postgres::run_program(
-      environment_.home, {{status.postgres_bin_dir + "/pg_waldump",
-                           "--path=" + environment_.home.path_for_subprocess("data/pg_wal"),
-                           "--timeline=" + std::to_string(timeline.number),
-                           "--start=" + postgres::format_lsn(start_lsn),
-                           "--end=" + postgres::format_lsn(wal_metadata.end_lsn),
-                           postgres::segment_file_name(timeline.number, start_lsn),
-                           postgres::segment_file_name(timeline.number, wal_metadata.end_lsn - 1)},
-                          collect_record});
-  if (!waldump_result && record_lines.empty()) return waldump_result.error();
-  std::string text = "the SQL group has committed " +
-                     std::to_string(wal_metadata.next_piece_number) + " pieces of WAL, up to " +
-                     postgres::format_lsn(wal_metadata.end_lsn) + " of timeline " +
-                     std::to_string(timeline.number);
-  for (const std::string& line : record_lines) text.append("\n").append(line);
-  return text;
 }
 
 inline Result<std::string> AdminCommands::request_clone(const ServiceStatus& status) const {
