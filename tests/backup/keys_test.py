@@ -104,6 +104,13 @@ def test_regular_backups_to_a_url_survive_their_node(start_cluster, folder, monk
     assert ": 1 keys" in done(seshat("backup", "verify", url))
 
 
+def test_a_schedule_says_that_its_user_may_not_list_the_other_nodes(start_cluster, folder):
+    node = start_cluster(1, "--applications").await_writer()
+    ask(node.port, "ACL", "SETUSER", "default", "-@all", "+seshat.backup")
+    with Process([SESHAT, "backup", "--every", "1h", folder, "--addr", f"{HOST}:{node.port}"], folder / "log") as schedule:
+        assert eventually(lambda: re.search(r"grant \+sentinel\n.*: 0 keys", schedule.log.read_text(), re.DOTALL), 60)
+
+
 def test_the_log_says_who_has_changed_what(start_cluster):
     node = start_cluster(1).await_writer()
     with client(node.port) as call:

@@ -293,6 +293,10 @@ class BackupScheduler {
           slots->kind == resp::Kind::kError
               ? detail::fetch_nodes_of_standalone_port(*client, 10'000)
               : detail::nodes_in_slots_reply(*slots);
+      if (!nodes && nodes.error().text.starts_with("NOPERM"))
+        err_
+            << "seshat backup: no other node can take over from this one, because the user may not "
+               "list them: grant +sentinel\n";
       for (const HostPort& node : nodes ? *nodes : std::vector<HostPort>()) {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
