@@ -103,7 +103,7 @@ TEST_CASE("what the disk still has is fetched: the entry before it counts too",
   CHECK(other.snapshots.size() == 1 - known_term.value);
 }
 
-TEST_CASE("the log is kept for whoever can be reached, and for nobody else", "[raft][snapshot]") {
+TEST_CASE("a leader keeps the log only for reachable followers", "[raft][snapshot]") {
   Solo leader = cut_leader();
   leader.tick_for(500);
   leader.ack(2, 10, 3);
