@@ -190,10 +190,16 @@ check-alone:
 	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m alone)
 check-processes: TEST := ~[alone]~[quick]~[.]
 check-processes:
-	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget/budget_test.py::test_a_request $(call of_programs,$(CLUSTER_BIN)))
+	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget/budget_test.py::test_a_request $(call of_programs,$(CLUSTER_BIN)) \
+	  -m 'not long and not nightly')
 check-unit-programs check-units: $(SIM_BIN) $(CORE_BIN) $(UNIT_BIN) $(IO_BIN)
 check-units:
-	@$(call short_tests,$(call of_programs,$^) -m 'not quick')
+	@$(call short_tests,$(call of_programs,$^) -m 'not quick and not nightly')
+
+# The short tests for which `make check` has no time.
+.PHONY: nightly-test
+nightly-test: check-build $(UNIT_BIN)
+	@$(call short_tests,$(SHORT_SUITES:%=tests/%) $(call of_programs,$(CLUSTER_BIN) $(UNIT_BIN)) -m 'nightly and not long')
 
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)

@@ -76,6 +76,7 @@ def test_writes_continue_when_new_shards_divide_the_memory_of_the_log(start_clus
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_an_idle_node_frees_the_space_of_deleted_data():
     ways = {"strings": [("DEL", *range(500))], "expired": [("PEXPIRE", i, 1) for i in range(500)],
             "database": [("FLUSHALL",)], "list": [("DEL", "list")]}  # fmt: skip
@@ -92,6 +93,7 @@ def test_an_idle_node_frees_the_space_of_deleted_data():
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_cancelled_move_leaves_no_copy():
     with one_node("--storage.memory_mb=64", "--raft.snapshot_interval_bytes=1000000") as (node, client):
         client(("SELECT", 1))

@@ -143,6 +143,7 @@ def test_a_replica_with_damage_stays_while_its_group_needs_it_but_does_not_lead(
     assert node.process.wait(30) == 1
 
 
+@pytest.mark.nightly
 def test_a_replica_with_damage_stays_while_the_others_do_not_reach_each_other(start_cluster):
     cluster = start_cluster(3, "--client.mode=standalone")
     node, values = stopped_with_files(cluster)
@@ -157,6 +158,7 @@ def test_a_replica_with_damage_stays_while_the_others_do_not_reach_each_other(st
     assert ask(cluster.await_writer().port, "SET", "key", 1) == ("+", b"OK")
 
 
+@pytest.mark.nightly
 def test_a_single_node_whose_damaged_key_was_deleted_can_get_peers(start_cluster):
     cluster = start_cluster(1)
     node, values = stopped_with_files(cluster)
@@ -170,6 +172,7 @@ def test_a_single_node_whose_damaged_key_was_deleted_can_get_peers(start_cluster
         node.process.wait(5)
 
 
+@pytest.mark.nightly
 def test_two_damaged_replicas_do_not_leave_the_group_to_each_other(start_cluster):
     cluster = start_cluster(3)
     first, values = stopped_with_files(cluster)
@@ -259,6 +262,7 @@ def test_a_read_error_that_passes_ends_no_node(failing_leader, folder, command):
     assert eventually(lambda: count(node, "disk_read_errors") > 0) and count(node, "damaged_reads") == 0 and is_ready(node)
 
 
+@pytest.mark.nightly
 def test_a_read_error_that_stays_is_damage(failing_leader):
     node, _ = failing_leader
     ask(node.port, "GET", "k150")

@@ -69,6 +69,7 @@ def key_count(node):
 
 
 @pytest.mark.parametrize("way_out", ["flush", pytest.param("enlarge", marks=pytest.mark.long)])
+@pytest.mark.nightly
 def test_a_node_with_a_smaller_disk_stops_at_its_reserve_and_returns(start, way_out):
     nodes = start(3)
     small = await_writer(nodes)
@@ -159,6 +160,7 @@ def shards(node, column):
 
 
 @pytest.mark.parametrize("room_mb", [2, pytest.param(500, marks=pytest.mark.long)])
+@pytest.mark.nightly
 def test_an_empty_node_gets_its_own_shards_back(start, room_mb):
     *others, lost = nodes = start(6, "--shards=2", "--cluster.auto_join=true", "--limits.min_free_disk_mb=16")
     assert eventually(lambda: sorted(sum(shards(others[0], "replicas"), [])) == [1, 2, 3, 4, 5, 6], 60, 0.05)

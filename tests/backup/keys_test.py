@@ -12,6 +12,7 @@ from resp import plain
 from waiting import eventually
 
 
+@pytest.mark.nightly
 def test_the_largest_values_of_applications_are_restored(start_cluster):
     cluster = start_cluster(1, "--applications", "--limits.max_request_size_bytes=12000000", "--limits.max_value_size_bytes=9000000")
     cluster.await_newest_version()

@@ -595,7 +595,7 @@ void make_leader(Chaos& chaos, int node) {
 }
 
 TEST_CASE("chaos, a leader reads a damaged table: it stops, and another node takes over",
-          "[chaos]") {
+          "[chaos][nightly]") {
   Chaos chaos;
   const std::string cold = noise(60'000, 1);
   const std::string part = cold.substr(30'000, 16);  // the bytes that flip() inverts

@@ -136,7 +136,7 @@ TEST_CASE("chaos, the leader is killed during a join, which still completes", "[
 }
 
 TEST_CASE("chaos, the leader is killed during a promotion, which can be repeated",
-          "[chaos][members]") {
+          "[chaos][members][nightly]") {
   InterruptedChange change("false");
   for (const Moment moment : kMoments) {
     change.cluster().join(4, 1);
@@ -154,7 +154,8 @@ TEST_CASE("chaos, the leader is killed during a promotion, which can be repeated
   change.chaos.finish();
 }
 
-TEST_CASE("chaos, the leader is killed during a leave, which can be repeated", "[chaos][members]") {
+TEST_CASE("chaos, the leader is killed during a leave, which can be repeated",
+          "[chaos][members][nightly]") {
   InterruptedChange change("true");
   for (const Moment moment : kMoments) {
     change.cluster().join(4, 1);

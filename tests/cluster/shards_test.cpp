@@ -485,7 +485,7 @@ TEST_CASE("a script that reads on another node has the permissions of its user",
   }
 }
 
-TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
+TEST_CASE("a dead node takes only its own shards with it", "[shards][nightly]") {
   Cluster cluster(one_copy());
   REQUIRE(is_balanced(cluster, 1));
   Client client = forwarded(cluster, 1);
@@ -506,7 +506,8 @@ TEST_CASE("a dead node takes only its own shards with it", "[shards]") {
   CHECK_FALSE(cluster.admin(1, {"backup", (cluster.dir() / "backup").string()}).done());
 }
 
-TEST_CASE("a founder that never started can leave a cluster with many shards", "[shards]") {
+TEST_CASE("a founder that never started can leave a cluster with many shards",
+          "[shards][nightly]") {
   Cluster cluster(with_shards({.started = false}));
   for (const int node : {1, 2}) cluster.start(node);
   fill(cluster, 1, 10);
@@ -579,7 +580,8 @@ TEST_CASE("one survivor becomes a cluster with all shards", "[shards]") {
   CHECK(cluster.figure(4, "persistence", "store_snapshots_installed") >= kShards);
 }
 
-TEST_CASE("a shard that has lost two of its three nodes continues on the third", "[shards]") {
+TEST_CASE("a shard that has lost two of its three nodes continues on the third",
+          "[shards][nightly]") {
   Cluster cluster(with_shards({.nodes = 6}));
   REQUIRE(is_balanced(cluster));
   fill(cluster, 1, 300);

@@ -243,7 +243,7 @@ TEST_CASE("a node that was offline for long catches up with one snapshot under l
 }
 
 TEST_CASE("a follower catches up although the log exceeds its limit during the snapshot transfer",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   std::map<std::string, std::string> settings = small_logs();
   settings["raft.snapshot_max_mb_per_sec"] = "1";
   Cluster cluster({.settings = settings});
@@ -322,7 +322,8 @@ struct SlowSnapshot {
   std::unique_ptr<BulkLoad> load;
 };
 
-TEST_CASE("a snapshot transfer resumes after each of three broken connections", "[snapshot]") {
+TEST_CASE("a snapshot transfer resumes after each of three broken connections",
+          "[snapshot][nightly]") {
   SlowSnapshot slow;
   Cluster& cluster = slow.net.cluster;
   for (const int percent : {20, 45, 70}) {
@@ -353,7 +354,7 @@ TEST_CASE("a snapshot transfer resumes after each of three broken connections", 
 }
 
 TEST_CASE("a snapshot transfer resumes after a network failure longer than the liveness timeout",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   SlowSnapshot slow;
   Cluster& cluster = slow.net.cluster;
   REQUIRE(slow.await_part(40));
@@ -394,7 +395,7 @@ TEST_CASE("kill -9 during a snapshot transfer leaves the old data, and the trans
 }
 
 TEST_CASE("when a leader is killed during a snapshot transfer, the next leader sends a snapshot",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   SlowSnapshot slow;
   Cluster& cluster = slow.net.cluster;
   REQUIRE(slow.await_part(30));
@@ -427,7 +428,7 @@ Probe::Latency measure_latency(const Probe& probe, std::size_t requests) {
 }
 
 TEST_CASE("a snapshot of a million keys takes less than 10 s while clients are served",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   const std::uint64_t keys = sized(100'000, 1'000'000);
   Cluster cluster;
   const int leader = cluster.leader();
@@ -457,7 +458,7 @@ TEST_CASE("a snapshot of a million keys takes less than 10 s while clients are s
 }
 
 TEST_CASE("snapshots for two followers at once cause no election and no failed request",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   const std::uint64_t keys = sized(20'000, 100'000);  // keys of 1,000 bytes
   std::map<std::string, std::string> settings = small_logs();
   settings["raft.max_log_size_bytes"] = "10000000";
@@ -498,7 +499,7 @@ TEST_CASE("snapshots for two followers at once cause no election and no failed r
 }
 
 TEST_CASE("during a snapshot transfer, a follower reports loading:1, and -LOADING without a leader",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   SlowSnapshot slow;
   Cluster& cluster = slow.net.cluster;
   REQUIRE(slow.await_part(20));

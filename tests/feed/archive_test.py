@@ -57,6 +57,7 @@ def test_all_keys_return_after_a_flush_over_shards_that_have_changed(start_clust
         assert keys("LRANGE", "list7", 0, -1) == ["3", "2"]
 
 
+@pytest.mark.nightly
 def test_the_flush_of_an_import_into_several_shards_loses_no_key_of_the_restore(start_cluster, folder):
     source, cluster = start_cluster(1).with_feed(), start_cluster(1, "--cluster.shards=3")
     source.fill("key", 300, 10)

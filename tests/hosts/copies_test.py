@@ -39,6 +39,7 @@ def is_refused(node, reason):
     return node.start().server.process.wait(30) == 1 and node.logs(reason) and node.logs("seshat fork")
 
 
+@pytest.mark.nightly
 def test_copies_start_only_as_a_cluster_of_their_own(network):
     flags = ["--cluster.auto_join=true", "--shards=2"]
     originals, copies = await_formed(start_three(network, *flags)), []
@@ -199,6 +200,7 @@ def test_a_single_node_continues_its_backups_when_dns_learns_its_new_ip_address_
 
 
 @pytest.mark.parametrize("dns_delay_s", [0, 1.5])
+@pytest.mark.nightly
 def test_a_clone_of_a_stopped_member_stays_out_while_the_old_host_name_exists(network, dns_delay_s):
     [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
     [node] = await_ready([container(network, "machine-2").start()])
@@ -340,6 +342,7 @@ def test_two_histories_are_kept_until_the_operator_chooses(network, is_compacted
     assert [node.client().mget("kept", "other") for node in (witness, others[0])] == [[b"1", None], [None, b"1"]]
 
 
+@pytest.mark.nightly
 def test_a_disk_from_when_a_node_was_alone_halts_only_that_node(network):
     [first] = await_formed([Node(network, 1, "--advertise-addr=kv-1.test:7379").start()])
     snapshot = copy_of(first)

@@ -78,6 +78,7 @@ def test_a_leader_with_a_slow_disk_hands_over(network):
 
 
 @pytest.mark.parametrize("delay_ms", [300, 1500])
+@pytest.mark.nightly
 def test_the_leader_stays_if_all_disks_are_slow(network, delay_ms):
     nodes = start_with_disks(network, delay_ms)
     terms = nodes[0].of_groups("term")

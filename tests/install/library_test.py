@@ -178,6 +178,7 @@ def test_single_header_compiles(build):
     run(build / "main")
 
 
+@pytest.mark.nightly
 def test_single_header_has_all_that_the_counter_needs(build):
     make("single-header", "PART=service", f"DEST={build / 'seshat_service.hpp'}")
     (build / "main.cpp").write_text(re.sub("<seshat/.*>", '"seshat_service.hpp"', (EXAMPLES / "counter.cpp").read_text()))

@@ -154,6 +154,7 @@ def test_a_pipelined_script_that_publishes_by_chance_has_that_chance(start_clust
     assert 50 < sum(client.pipeline([("EVAL", script, 1, keys[number % 3]) for number in range(2000)])) < 160
 
 
+@pytest.mark.nightly
 def test_a_script_that_writes_by_chance_has_that_chance(client):
     """In 2,000 calls, the chance of 5 % gives fewer than 50 writes once in a hundred million runs."""
     client("DEL", "sampled")

@@ -87,6 +87,7 @@ def test_clients_that_read_late_get_all_replies_without_sending_more(start_clust
             assert all(pool.map(lambda client: [client.result() for _ in range(201)] == [b"OK", LARGE_VALUE] * 100 + [b"PONG"], clients))
 
 
+@pytest.mark.nightly
 def test_reads_that_wait_for_their_clients_keep_few_old_rows(start_cluster, connect):
     node = start_cluster(1, flags=(*STABLE_LEADER, "--storage.memory_mb=256")).leader()
     writer = connect(node)
@@ -140,6 +141,7 @@ def test_large_replies_of_forwarded_writes_are_not_lost(start_cluster, connect):
         assert [client.result() == value for _ in range(7)] == [True] * 7
 
 
+@pytest.mark.nightly
 def test_large_replies_reach_a_node_without_a_replica(start_cluster, connect):
     """It has no log from which it could take them."""
     cluster, value = start_cluster(4, shards=2, flags=(*STABLE_LEADER, "--storage.memory_mb=8192")), LARGE_VALUE * 10

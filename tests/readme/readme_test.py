@@ -134,7 +134,8 @@ def find_unshare():
 
 
 # The tours depend on the timing of elections. deploy.md builds a package, as tests/install does.
-MARKS = {tour: pytest.mark.alone, deploy: pytest.mark.xdist_group("make"), recovery: pytest.mark.long}
+MARKS = {tour: pytest.mark.alone, deploy: pytest.mark.xdist_group("make"), recovery: pytest.mark.long,
+         sql: [pytest.mark.waits, pytest.mark.nightly]}  # fmt: skip
 
 
 @pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(module, pytest.mark.waits)) for page, module in PAGES.items()])

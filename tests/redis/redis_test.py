@@ -86,6 +86,7 @@ def test_script(run, protocol):
 
 
 @BOTH_PROTOCOLS
+@pytest.mark.nightly
 def test_script_on_three_nodes(run, protocol, start_cluster):
     port = start_cluster(3).await_writer().port
     run.compare("script.txt", protocol, port, script.read_differences("differences_cluster.txt") + script.read_differences(), may_record=False)
@@ -204,6 +205,7 @@ def test_move_from_one_server(run, options):
 
 
 @pytest.mark.parametrize("layout", [(True, 3, 3), pytest.param((True, 3), marks=pytest.mark.long)], ids=["3 shards", "1 shard"])
+@pytest.mark.nightly
 def test_move_from_a_cluster(run, options, layout):
     name = options.source or "valkey-9.1"
     with Move(run, name, program_of(name), *layout) as move:

@@ -240,6 +240,7 @@ def test_a_secret_works_whatever_the_clocks_say(folder, cleanup):
     assert int(nodes[1].log.read_text()[:4]) - int(nodes[0].log.read_text()[:4]) > 100
 
 
+@pytest.mark.nightly
 def test_a_new_secret_node_by_node(folder, cleanup):
     new = "the-secret-from-now-on"
     cluster = Tapped(folder, cleanup, WITH_SECRET)
@@ -262,6 +263,7 @@ def test_a_reload_replaces_the_secret_but_does_not_remove_it(folder, cleanup):
     cluster.check()
 
 
+@pytest.mark.nightly
 def test_own_certificates_node_by_node(folder, cleanup):
     """afterwards, a node needs both the certificate and the secret"""
     cluster, certificates = Tapped(folder, cleanup, WITH_SECRET), peer_tls(folder)

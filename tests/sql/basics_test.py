@@ -239,6 +239,7 @@ def check_cancel(node):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_backup_and_growth():
     """a backup has both databases at one moment, and the restored node grows, moves, and recovers"""
     with Cluster(1) as cluster, Cluster(1, starts=False) as restored:

@@ -51,6 +51,7 @@ def with_members(backup, members):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_backup_is_only_data(start_cluster, folder):
     """neither verify, a restore, nor the restored node obeys settings in a backup, and no file gets out of its directory"""
     cluster = start_cluster(1, starts=False)

@@ -42,6 +42,7 @@ def test_fork(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_copy_does_not_disturb_the_archive_of_its_original(start_cluster):
     """a copy of a single node is refused at its start, or else by the archive; the original keeps archiving, and keeps its backups"""
     original = start_cluster(1, starts=False)

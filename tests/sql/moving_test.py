@@ -58,6 +58,7 @@ def follow(script, old, node):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_moving_in(start_cluster, old_server):
     follow("".join(MOVE_IN), old_server, start_cluster(1, WITH_ADMIN).primary())
 

@@ -96,6 +96,7 @@ def test_lockouts(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_prepared_rename_of_a_template_holds_up_no_repair(start_cluster):
     cluster = start_cluster(1, {**WITH_ADMIN, "sql.settings": "max_prepared_transactions = 2"})
     node = cluster.primary()
@@ -243,6 +244,7 @@ TRAPS = {
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_former_owner_of_the_outbox_gains_nothing(start_cluster, tmp_path):
     """the node takes no table from a user, and none with code from seshat_owner, as in 1.2"""
     node = start_cluster(1, WITH_ADMIN).primary()
@@ -293,6 +295,7 @@ def test_a_repair_keeps_grants_and_dumps_have_them(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_dump_restores_however_it_refers_to_the_schema(start_cluster, tmp_path):
     node = start_cluster(1, WITH_ADMIN).primary()
     changes = [("REVOKE USAGE ON SCHEMA seshat FROM seshat_keys", []), ("GRANT USAGE ON SCHEMA seshat TO PUBLIC", ["--quote-all-identifiers"]),
@@ -318,6 +321,7 @@ def test_a_user_can_have_its_own_schema_named_seshat(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_trigger_that_is_older_than_its_right(start_cluster):
     """its error brings the schema, also after a rename"""
     node = start_cluster(1, WITH_ADMIN).primary()
@@ -330,6 +334,7 @@ def test_a_trigger_that_is_older_than_its_right(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_repair_keeps_a_changed_password(start_cluster):
     cluster = start_cluster(1, WITH_ADMIN)
     node, changed = cluster.primary(), {**APP, "password": "changed"}

@@ -51,6 +51,7 @@ def damage(folder, position):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_the_replay_creates_and_removes_files(start_cluster):
     """the sandbox of a restore allows all that PostgreSQL does for these statements"""
     cluster = start_cluster(1, starts=False)

@@ -30,6 +30,7 @@ def check_stop(node, clients_node):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_open_transactions_finish(start_cluster):
     """a follower and the primary let a transaction finish"""
     cluster = start_cluster(3, CALM)

@@ -90,6 +90,7 @@ def check_hoarders(node, app, shop):
 
 @pytest.mark.waits
 @pytest.mark.parametrize("locked", ["database", pytest.param("catalog", marks=pytest.mark.long)])
+@pytest.mark.nightly
 def test_logins_that_wait_for_a_locked_database_leave_room_for_others(start_cluster, locked):
     node = start_cluster(1, {"sql.max_connections": 2}).primary()
     shop, web = node.add_user("shop"), node.add_user("web")

@@ -79,10 +79,10 @@ class Batch:
 
 
 def parametrize(metafunc, program, batch_size):
-    """Gives the test a `case` for each test case: its batch and its name. The tags [alone] and [waits] become marks."""
+    """Gives the test a `case` for each test case: its batch and its name. The tags [alone], [waits] and [nightly] become marks."""
     if not (BUILD / program).exists():
         return metafunc.parametrize("case", [pytest.param((Batch(program), ""), id="not built", marks=pytest.mark.quick)])
-    tagged = {tag: set(names(program, f"[{tag}]")) for tag in ("alone", "waits", "long", "forks", "store")}
+    tagged = {tag: set(names(program, f"[{tag}]")) for tag in ("alone", "waits", "nightly", "long", "forks", "store")}
     tagged["quick"] = set(names(program, QUICK[program])) if program in QUICK else set()
     cases, batches = [], {}
     for number, name in enumerate(names(program, metafunc.config.option.catch or "~[.]")):
@@ -92,6 +92,6 @@ def parametrize(metafunc, program, batch_size):
         # ThreadSanitizer pauses a process at its first races inside gRPC, so the tests of peers must not each have their own.
         if BUILD.name.startswith("tsan") and not any(name in tagged[tag] for tag in ("long", "forks", "store")):
             group = program
-        marks = [pytest.mark.xdist_group(group), *(getattr(pytest.mark, tag) for tag in ("alone", "waits", "quick") if name in tagged[tag])]
+        marks = [pytest.mark.xdist_group(group), *(getattr(pytest.mark, tag) for tag in ("alone", "waits", "nightly", "quick") if name in tagged[tag])]
         cases.append(pytest.param((batches.setdefault(group, Batch(program)), name), id=name, marks=marks))
     return metafunc.parametrize("case", cases)

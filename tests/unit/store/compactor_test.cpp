@@ -140,7 +140,8 @@ TEST_CASE("dead rows are counted by their size, however they have died", "[store
   CHECK(rows.estimate().dead_bytes < 5'000'000);
 }
 
-TEST_CASE("blob files are rewritten within the free space, even if that shrinks", "[store]") {
+TEST_CASE("blob files are rewritten within the free space, even if that shrinks",
+          "[store][nightly]") {
   Rows rows;
   rows.enable_blob_files();
   rows.write(0, 1000, 5000);

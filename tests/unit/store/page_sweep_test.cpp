@@ -45,7 +45,7 @@ class PageMachine final : public StateMachine {
 
 }  // namespace
 
-TEST_CASE("pages of a deleted collection disappear from disk", "[store]") {
+TEST_CASE("pages of a deleted collection disappear from disk", "[store][nightly]") {
   MemoryDisk disk;
   const auto env = disk.env();
   StoreOptions options = options_for("/data", env.get());

@@ -219,7 +219,7 @@ TEST_CASE("data with an old entry that is not applied yet is refused untouched",
 }
 
 // A crash leaves either the old cluster or the new one, and the command can be repeated.
-TEST_CASE("recovery survives a power failure at any moment", "[store][recover][long]") {
+TEST_CASE("recovery survives a power failure at any moment", "[store][recover][long][nightly]") {
   MemoryDisk original = survivor({entry(2, 4, set_operation("c", "3"))});
   bool was_old = false;
   bool was_new = false;
