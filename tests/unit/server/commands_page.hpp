@@ -209,11 +209,10 @@ inline std::string commands_page() {
     for (const Command& subcommand : command.subcommands) add(subcommand);
   }
   std::string page = "# Commands\n\n" + std::to_string(count) + R"( commands, subcommands included.
-`COMMAND DOCS NAME` also gives the cost of a command. `tests/unit/server/commands_page.hpp` generates this page.
+`COMMAND DOCS NAME` also gives the cost of a command, and the release that introduced it. `tests/unit/server/commands_page.hpp` generates this page.
 
-`since` is the version of Redis that introduced a command; for `SESHAT.*` it is a version of Seshat.
 Options, replies and errors are those of Redis 7.4, with [exceptions](#different). Some commands are
-[missing](#missing). Commands and options since 8.0 are those of Redis 8; `DELIFEQ` and `CLIENT CAPA` are Valkey's.
+[missing](#missing). Newer commands and options are those of Redis 8; `DELIFEQ` and `CLIENT CAPA` are Valkey's.
 
 | kind | |
 |---|---|
@@ -224,10 +223,10 @@ Options, replies and errors are those of Redis 7.4, with [exceptions](#different
 | `cluster` | answered when the cluster has done it |
 )";
   for (const auto& [group, commands] : groups) {
-    page += "\n## " + group + "\n\n| command | | kind | since |\n|---|---|---|---|\n";
+    page += "\n## " + group + "\n\n| command | | kind |\n|---|---|---|\n";
     for (const Command* command : commands) {
       page += "| `" + usage_of(*command) + "` | " + std::string(command->summary) + " | " +
-              std::string(kind_of(*command)) + " | " + std::string(command->since) + " |\n";
+              std::string(kind_of(*command)) + " |\n";
     }
     page += notes_on(group);
   }
