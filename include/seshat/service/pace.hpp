@@ -5,7 +5,8 @@
 // its state machine can finish soon. The others wait outside of the log, where they can still be refused.
 //
 // The window of started requests is the lower of two limits:
-//   capacity   how many commands like the recent ones the state machine runs in kMaxBacklogMs
+//   capacity   how many commands like the recent ones the state machine runs in kMaxBacklogMs, plus
+//              the time that it has just lost by waiting for a commit
 //   ramp       starts low, because the next commands may be slower. Like TCP's slow start, it grows
 //              while commands wait for it, and falls back when it is unused.
 //
@@ -29,6 +30,7 @@ class Pace {
   void on_job_queued(std::uint64_t now_ms) {
     advance_to(now_ms);
     is_starved_ = false;
+    idle_ms_ = 0;
     if (job_count_++ == 0) job_began_at_ms_ = now_ms;
   }
   // `request_count` is the number of the job's entries. It is 0 for queries, save() and load().
@@ -71,6 +73,7 @@ class Pace {
   static constexpr std::size_t kFirstWindow = 32;
   static constexpr double kMaxWindow = 10'000;
   static constexpr double kHalfLifeMs = 1'000;
+  static constexpr double kMinRecentCount = 2;  // so a rest does not erase what commands cost
   static constexpr double kMinMeasuredMs = 10;  // less work sets no limit
   // Nine doublings reach kMaxWindow. That leaves time for two commits before a request times out.
   static constexpr std::uint64_t kDoublingMs = 175;
@@ -78,8 +81,9 @@ class Pace {
   // The longest job does not count, because one slow command may be an exception.
   [[nodiscard]] std::size_t capacity() const {
     const double work_ms = recent_ms_ - longest_job_ms_;
+    const auto budget_ms = static_cast<double>(kMaxBacklogMs + idle_ms_);
     const double count =
-        work_ms < kMinMeasuredMs ? kMaxWindow : recent_count_ * kMaxBacklogMs / work_ms;
+        work_ms < kMinMeasuredMs ? kMaxWindow : recent_count_ * budget_ms / work_ms;
     return static_cast<std::size_t>(std::clamp(count, 1.0, kMaxWindow));
   }
   // Returns how many commands may have started without having run.
@@ -90,8 +94,12 @@ class Pace {
   }
   void advance_to(std::uint64_t now_ms) {
     const std::uint64_t elapsed_ms = now_ms - std::exchange(now_ms_, now_ms);
-    if (is_starved_) starved_ms_ += elapsed_ms;
-    const double weight = std::exp2(-static_cast<double>(elapsed_ms) / kHalfLifeMs);
+    if (is_starved_) {
+      starved_ms_ += elapsed_ms;
+      idle_ms_ += elapsed_ms;
+    }
+    const double weight = std::max(std::exp2(-static_cast<double>(elapsed_ms) / kHalfLifeMs),
+                                   kMinRecentCount / std::max(kMinRecentCount, recent_count_));
     for (double* recent : {&recent_count_, &recent_ms_, &longest_job_ms_}) *recent *= weight;
   }
 
@@ -103,6 +111,7 @@ class Pace {
   double recent_count_ = 0;
   double recent_ms_ = 0;
   double longest_job_ms_ = 0;
+  std::uint64_t idle_ms_ = 0;  // how long the state machine has been starved since its last job
 
   // The ramp grows fourfold after a whole window has run. While commits are slow, it doubles in kDoublingMs.
   std::size_t ramp_ = kFirstWindow;

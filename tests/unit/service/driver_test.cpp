@@ -458,6 +458,42 @@ TEST_CASE("a slow sync lets no more commands in than the last ones allow", "[ser
   CHECK((timeout_count == 0 && journal_of(member).text.size() > 40));
 }
 
+TEST_CASE("a member remembers slow commands after a rest", "[service]") {
+  Member member(1, {{1, "a"}}, make_journal);
+  member.run_for(1'000);
+  journal_of(member).on_apply = [&] {
+    for (int i = 0; i < 12; ++i) member.tick();
+  };
+  for (int i = 0; i < 4; ++i, member.run_for(10'000))
+    member.driver->propose("x", [](const Reply&) {});
+  std::size_t timeout_count = 0;
+  for (int i = 0; i < 200; ++i)
+    member.driver->propose("x", [&](const Reply& reply) {
+      timeout_count += !reply && reply.error().may_have_run ? 1 : 0;
+    });
+  member.run_for(12'000);
+  CHECK((timeout_count == 0 && journal_of(member).text.size() > 10));
+}
+
+TEST_CASE(
+    "a state machine that waits for slow syncs gets more than half a second of work at a time",
+    "[service]") {
+  Member member(1, {{1, "a"}}, make_journal);
+  member.run_for(1'000);
+  const auto sync_and_tick = [&] {
+    if (member.now_ms % 500 == 0) member.run(Member::kDisk);
+    if (member.now_ms % 100 != 0) member.driver->propose("x", [](const Reply&) {});
+    member.tick();
+  };
+  journal_of(member).on_apply = sync_and_tick;  // this is 30 commands of 25 ms in a second
+  while (member.now_ms < 21'000) {
+    member.run(Member::kLoop);
+    if (member.tasks[Member::kMachine].empty()) sync_and_tick();
+    member.run(Member::kMachine);
+  }
+  CHECK(journal_of(member).text.size() > 430);  // two syncs take a second, in which 20 would run
+}
+
 TEST_CASE("a burst of fast commands succeeds on slow disks", "[service]") {
   const auto [sync_ms, command_count, slow_count, slow_ms] =
       GENERATE(table<int, int, int, int>({{700, 3'000, 2, 125},
