@@ -24,6 +24,7 @@
 #include <atomic>
 #include <chrono>
 #include <cstdio>
+#include <exception>
 #include <functional>
 #include <future>
 #include <memory>
@@ -157,7 +158,7 @@ class Node {
     return "the address \"" + address + "\" is invalid: write it as host:port";
   }
   [[nodiscard]] static Result<void> check(const Options& options);
-  [[nodiscard]] Result<Stored> open_storage(const Options& options);
+  [[nodiscard]] Result<Stored> open_storage(const Options& options, StateMachine& machine);
   [[nodiscard]] Result<void> start(const Options& options, StateMachine& machine, Parts parts);
   void tick();
   void begin_adding(MemberId id, const std::string& address, const OnReply& done) {
@@ -260,7 +261,7 @@ inline Result<void> Node::check(const Options& options) {
   return {};
 }
 
-inline Result<Stored> Node::open_storage(const Options& options) {
+inline Result<Stored> Node::open_storage(const Options& options, StateMachine& machine) {
   Result<Stored> stored = storage_->open();
   if (!stored) return stored;
   std::random_device random;
@@ -269,13 +270,19 @@ inline Result<Stored> Node::open_storage(const Options& options) {
                    std::uniform_int_distribution<std::uint64_t>()(random), options.initial_state);
   if (!has_changed) return Error{"the folder " + options.folder + " " + has_changed.error().text};
   if (!*has_changed) return stored;
+  try {  // a damaged backup must not enter the folder, or each later start would fail
+    if (options.initial_state && stored->snapshot.state) machine.load(*stored->snapshot.state);
+  } catch (const std::exception& error) {
+    return Error{"load() has refused the initial state, and nothing was stored: " +
+                 std::string(error.what())};
+  }
   if (const Result<void> written = storage_->replace(*stored); !written) return written.error();
   return stored;
 }
 
 inline Result<void> Node::start(const Options& options, StateMachine& machine, Parts parts) {
   storage_ = std::move(parts.storage);
-  Result<Stored> stored = open_storage(options);
+  Result<Stored> stored = open_storage(options, machine);
   if (!stored) return stored.error();
   transport_ = parts.make_transport(io_);
   const auto on_packet = [this](MemberId from, std::string_view packet) {

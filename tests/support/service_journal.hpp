@@ -4,6 +4,7 @@
 
 #include <functional>
 #include <memory>
+#include <stdexcept>
 #include <string>
 
 #include "seshat/service/simulator.hpp"
@@ -18,7 +19,10 @@ struct Journal : StateMachine {
     return std::to_string(text.size() - command.size());
   }
   [[nodiscard]] std::string save() const override { return text; }
-  void load(std::string_view state) override { text = state; }
+  void load(std::string_view state) override {
+    if (state == "damaged") throw std::runtime_error("this is no journal");
+    text = state;
+  }
 
   std::string text;
   std::function<void()> on_apply;

@@ -65,6 +65,15 @@ TEST_CASE("a service moves to a new member with a snapshot, and restarts there",
   CHECK((*second.node->read(second.text()) == text));
 }
 
+TEST_CASE("a damaged backup is an error, and leaves the folder free for a good one", "[service]") {
+  Site site;
+  site.initial_state = "damaged";
+  CHECK(site.open(1, {{1, site.address()}}).ends_with("nothing was stored: this is no journal"));
+  site.initial_state = "good";
+  REQUIRE(site.open(1, {{1, site.address()}}).empty());
+  CHECK(*site.node->read(site.text()) == "good");
+}
+
 TEST_CASE("a service refuses wrong options, and the folder of another member", "[service]") {
   Site site;
   const Members founders = {{1, site.address()}};
