@@ -183,6 +183,23 @@ def test_an_early_end_of_the_archive_of_sql_drops_no_keys_in_silence(cleanup, fo
     assert "--without-sql restores those" in forced.stderr
 
 
+@pytest.mark.nightly
+def test_all_shards_end_where_the_archive_of_sql_ends(cleanup, folder):
+    """{a} and {c} are in different shards."""
+    cluster = start_bank(cleanup, 1)
+    node, wal = cluster.nodes[0], folder / "stale"
+    with Archiver(folder, [node]) as archiver:
+        node.sql("SELECT seshat.at_commit('SET', '{a}old', 'order')", "UPDATE vault SET last = 1")
+        await_wal_archive(node, cluster.directory / "wal")
+        node.pause()
+        shutil.copytree(cluster.directory / "wal", wal)
+        node.process.send_signal(signal.SIGCONT)
+        node.sql("SELECT seshat.at_commit('INCR', '{c}lost')")
+        await_archive(node, lambda: (node.redis("SET", "{c}new", "order"), node.redis("DEL", "{a}old")), 1)
+    with Bank.restored(archiver.to, wal, ["--until", "latest"]) as copy:
+        assert [copy.primary().redis("GET", key) for key in ("{a}old", "{c}new", "{c}lost")] == [b"order", None, None]
+
+
 @pytest.mark.long
 def test_force_hides_no_gap_or_early_end_of_the_archive_of_sql(cleanup, folder):
     cluster = start_bank(cleanup, 1)

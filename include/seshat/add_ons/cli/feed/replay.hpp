@@ -179,7 +179,7 @@ class FeedReplay {
     if (Result<void> merged = merge.run(until_ms_); !merged) return merged;
     if (options_.first_excluded_change && !has_met_change)
       return Error{"the archive does not lead from this backup to that change" + describe_end()};
-    planned_offsets_ = merge.offsets();
+    planned_goal_ = {until_ms_, merge.offsets()};
     const std::uint64_t starved_at_ms = merge.starved_at_ms();
     const bool is_at_end =
         until_ms_ == feed::kLatestMs && starved_at_ms + feed::kMaxLagMs >= index_.complete_until_ms;
@@ -232,14 +232,15 @@ class FeedReplay {
       return ms - std::min(ms, info_.taken_at_ms);
     };
     std::uint64_t sql_end_ms = end_ms;  // the time of the first batch that SQL lacks
+    const Result<Goal> goal =
+        sql != nullptr && sql->lacks_known_wal() ? goal_for_short_sql(*sql) : planned_goal_;
+    if (!goal) return goal.error();
     feed::FeedMerge merge(
         index_,
         [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
-          const Words note = entry.note("outbox");
-          const bool lacks_claim =
-              sql != nullptr && !note.empty() && !sql->has_replayed_claim(feed::number_at(note, 0));
-          if (lacks_claim) sql_end_ms = std::min(sql_end_ms, entry.time_ms);
-          return lacks_claim || is_excluded_change(shard, offset);
+          const bool is_lacking = sql != nullptr && lacks_claim(*sql, entry);
+          if (is_lacking) sql_end_ms = std::min(sql_end_ms, entry.time_ms);
+          return is_lacking || is_excluded_change(shard, offset);
         },
         [&](const feed::Entry& entry) {
           count += entry.commands.size();
@@ -247,8 +248,7 @@ class FeedReplay {
             progress.redraw(since_backup_ms(entry.time_ms), since_backup_ms(end_ms), count, 0);
           return apply(entry, writer, sql);
         });
-    if (Result<void> merged = merge.run(until_ms_); !merged) return merged.error();
-    if (Result<void> merged = merge.run_up_to(planned_offsets_); !merged) return merged.error();
+    if (Result<void> merged = goal->run(merge); !merged) return merged.error();
     if (sql_end_ms + kMaxDistanceMs < end_ms || (sql_end_ms < end_ms && sql->lacks_known_wal())) {
       const std::string text =
           "the restored SQL ends early, and so the keys end at " +
@@ -264,6 +264,42 @@ class FeedReplay {
  private:
   // How far the ends of keys and SQL may be apart, as in the alert SeshatFeedArchiveIsBehind.
   static constexpr std::uint64_t kMaxDistanceMs = 60'000;
+
+  // How far a merge goes: up to a time, and at least up to some offsets.
+  struct Goal {
+    std::uint64_t until_ms = 0;
+    std::map<std::uint64_t, std::uint64_t> offsets = {};  // by shard
+
+    [[nodiscard]] Result<void> run(feed::FeedMerge& merge) const {
+      const Result<void> merged = merge.run(until_ms);
+      return merged ? merge.run_up_to(offsets) : merged;
+    }
+  };
+
+  [[nodiscard]] static bool lacks_claim(const postgres::DatabaseRestorer& sql,
+                                        const feed::Entry& entry) {
+    const Words note = entry.note("outbox");
+    return !note.empty() && !sql.has_replayed_claim(feed::number_at(note, 0));
+  }
+  // All shards must end with the first batch that SQL lacks, or the keys would show no single moment.
+  // But a batch that SQL has deleted must run, even if the clock of its shard was ahead.
+  [[nodiscard]] Result<Goal> goal_for_short_sql(const postgres::DatabaseRestorer& sql) const {
+    Goal goal{until_ms_};
+    feed::FeedMerge merge(
+        index_,
+        [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
+          const bool is_lacking = lacks_claim(sql, entry);
+          if (is_lacking) goal.until_ms = std::min(goal.until_ms, entry.time_ms);
+          if (is_lacking || is_excluded_change(shard, offset)) return true;
+          for_each_outbox_row(entry, [&](std::uint64_t batch, std::uint64_t position, bool) {
+            if (!sql.has_outbox_row(batch, position)) goal.offsets[shard] = offset + 1;
+          });
+          return false;
+        },
+        [](const feed::Entry&) { return Result<void>(); });
+    if (Result<void> merged = planned_goal_.run(merge); !merged) return merged.error();
+    return goal.until_ms < until_ms_ ? goal : planned_goal_;
+  }
 
   [[nodiscard]] static backup::FeedFolder folder_next_to(const std::string& location,
                                                          const backup::BackupInfo& info) {
@@ -308,9 +344,10 @@ class FeedReplay {
                                  ? index_.gap.empty()
                                  : reaches_wanted_time() || until_ms_ <= info_.taken_at_ms;
     if (is_complete || options_.is_forced) return {};
-    return Error{"not all changes of the keys are archived" + describe_end() + ". Name that time" +
-                 (index_.gap.empty() ? ", or say --until latest" : ", or use a newer backup") +
-                 "; --force restores the keys as far as they are there, and SQL up to your time"};
+    return Error{
+        "not all changes of the keys are archived" + describe_end() + ". Name that time" +
+        (index_.gap.empty() ? ", or say --until latest" : ", or use a newer backup") +
+        "; --force restores the keys as far as they are there, and any SQL up to your time"};
   }
   [[nodiscard]] std::string describe_end() const {
     return ": it is complete up to " +
@@ -371,7 +408,7 @@ class FeedReplay {
   backup::FeedFolder folder_;
   const std::uint64_t until_ms_ = options_.restore_until_us.value_or(0) / 1000;
   feed::ArchiveIndex index_;
-  std::map<std::uint64_t, std::uint64_t> planned_offsets_;  // by shard; check_sql() relies on them
+  Goal planned_goal_;  // check_sql() relies on it
   std::vector<std::pair<std::uint64_t, std::uint64_t>>
       omitted_rows_;  // of outboxes: batch, position
   bool uses_databases_above_15_ = false;
