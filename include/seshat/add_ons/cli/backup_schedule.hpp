@@ -288,15 +288,13 @@ class BackupScheduler {
     std::unique_ptr<Client> client;
     detail::CommandOutcome outcome = detail::connect(options_, client);
     if (outcome.exit_code != kDone) return outcome;
+    bool may_list_nodes = true;
     if (const auto slots = client->call({"CLUSTER", "SLOTS"}, detail::deadline_after_ms(10'000))) {
       const Result<std::vector<HostPort>> nodes =
           slots->kind == resp::Kind::kError
               ? detail::fetch_nodes_of_standalone_port(*client, 10'000)
               : detail::nodes_in_slots_reply(*slots);
-      if (!nodes && nodes.error().text.starts_with("NOPERM"))
-        err_
-            << "seshat backup: no other node can take over from this one, because the user may not "
-               "list them: grant +sentinel\n";
+      may_list_nodes = nodes || !nodes.error().text.starts_with("NOPERM");
       for (const HostPort& node : nodes ? *nodes : std::vector<HostPort>()) {
         if (std::ranges::count(node_addresses_, node) == 0) node_addresses_.push_back(node);
       }
@@ -307,6 +305,9 @@ class BackupScheduler {
       if (!std::ranges::contains(node_addresses_, member.address))
         node_addresses_.push_back(member.address);
     }
+    if (!may_list_nodes && node_addresses_.size() == 1 && cluster_suffix_.empty())
+      err_ << "seshat backup: no other node can take over from this one, because the user may not "
+              "list them: grant +sentinel\n";
     // A node of 1.2 replies with an error. Its history is then unknown, and continues any other.
     const auto history =
         client->call({"SESHAT.BACKUP", "HISTORY"}, detail::deadline_after_ms(10'000));
