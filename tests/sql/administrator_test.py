@@ -92,7 +92,7 @@ def check_redis_port(node):
     for words in ("users", "user app", "user Blog", "reader report Blog", "operator ops", "keys Blog on", "group staff", "member report staff on",
                   "extension pageinspect Blog", "extension pageinspect Blog update", "extension pageinspect Blog drop"):  # fmt: skip
         follow(words)
-    contains(follow("log"), "COMMIT")
+    contains(follow("log"), "(20 rows)")
     blog = {"user": "Blog", "dbname": "Blog", "password": PASSWORD}
     node.sql("CREATE SCHEMA more", "CREATE TABLE more.t AS SELECT seshat.get('calls')", "CREATE SEQUENCE ids", **blog)
     same(node.sql("TABLE more.t", **{**blog, "user": "report"}), [("2",)])

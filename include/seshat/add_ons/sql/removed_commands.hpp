@@ -25,8 +25,9 @@ inline constexpr std::string_view kUseSqlAdvice =
   static const std::map<std::string, std::string_view> kReplacements = {
       {"users", "\\du"},
       {"log",
-       "CREATE EXTENSION IF NOT EXISTS pg_walinspect;\nSELECT * FROM pg_get_wal_records_info("
-       "(pg_control_checkpoint()).redo_lsn, pg_current_wal_flush_lsn());"},
+       "CREATE EXTENSION IF NOT EXISTS pg_walinspect;\nSELECT * FROM pg_get_wal_records_info(\n"
+       "  greatest((pg_control_checkpoint()).redo_lsn, pg_current_wal_flush_lsn() - 65536),\n"
+       "  pg_current_wal_flush_lsn()) ORDER BY start_lsn DESC LIMIT 20;"},
       {"user",
        "CREATE USER $1;\n\\password $1\nCREATE DATABASE $1 OWNER $1;\n"
        "REVOKE CONNECT ON DATABASE $1 FROM PUBLIC;"},
