@@ -236,6 +236,7 @@ inline constexpr auto kSubcommands = std::to_array<Subcommand>({
          "  seshat backup FILE\n"
          "  seshat backup FILE.rdb                  for Redis, which loads it when it starts\n"
          "  seshat backup verify FILE               restores it in $TMPDIR, as a trial\n"
+         "  seshat backup verify DIR                also checks the archived changes\n"
          "  seshat backup --every 1h --keep 24 DIR  runs until it is stopped\n"
          "\n"
          "With --feed, the keys can be restored to any time since the oldest backup in DIR.\n"

@@ -142,9 +142,9 @@ inline Result<void> search_file(const backup::FeedFolder& folder, std::uint64_t 
 }  // namespace detail
 
 inline constexpr std::string_view kArchiveRepairAdvice =
-    "Put the file back if you can. Otherwise later times need a newer backup: run `seshat backup "
-    "--once --every 1s DIR`, and the command with --feed follows with one of its own within a "
-    "minute. This check passes again when the backups from before are deleted";
+    "Put the file back if you can. Otherwise run `seshat backup --once --every 1s` with this "
+    "folder. The running `seshat backup --feed` then makes a backup within a minute, from which "
+    "later times can be restored. This check passes again when the older backups are deleted";
 
 // Reads all archived changes that follow a backup in `backup_folder`. The text is empty if no
 // backup was made with --feed.
