@@ -231,10 +231,11 @@ class FeedReplay {
     const auto since_backup_ms = [this](std::uint64_t ms) {
       return ms - std::min(ms, info_.taken_at_ms);
     };
-    std::uint64_t sql_end_ms = end_ms;  // the time of the first batch that SQL lacks
     const Result<Goal> goal =
         sql != nullptr && sql->lacks_known_wal() ? goal_for_short_sql(*sql) : planned_goal_;
     if (!goal) return goal.error();
+    // The time of the first batch that SQL lacks
+    std::uint64_t sql_end_ms = std::min(end_ms, goal->until_ms);
     feed::FeedMerge merge(
         index_,
         [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
@@ -258,7 +259,8 @@ class FeedReplay {
         return Error{text + "; --force accepts the loss"};
       err << "seshat: " << text << "\n";
     }
-    return std::max(std::min(end_ms, merge.complete_until_ms()), info_.taken_at_ms);
+    return std::max(std::min({end_ms, goal->until_ms, merge.complete_until_ms()}),
+                    info_.taken_at_ms);
   }
 
  private:
@@ -281,7 +283,7 @@ class FeedReplay {
     const Words note = entry.note("outbox");
     return !note.empty() && !sql.has_replayed_claim(feed::number_at(note, 0));
   }
-  // All shards must end with the first batch that SQL lacks, or the keys would show no single moment.
+  // All shards must end before the first batch that SQL lacks, or the keys would show no single moment.
   // But a batch that SQL has deleted must run, even if the clock of its shard was ahead.
   [[nodiscard]] Result<Goal> goal_for_short_sql(const postgres::DatabaseRestorer& sql) const {
     Goal goal{until_ms_};
@@ -289,7 +291,7 @@ class FeedReplay {
         index_,
         [&](std::uint64_t shard, std::uint64_t offset, const feed::Entry& entry) {
           const bool is_lacking = lacks_claim(sql, entry);
-          if (is_lacking) goal.until_ms = std::min(goal.until_ms, entry.time_ms);
+          if (is_lacking) goal.until_ms = std::min(goal.until_ms, entry.time_ms - 1);
           if (is_lacking || is_excluded_change(shard, offset)) return true;
           for_each_outbox_row(entry, [&](std::uint64_t batch, std::uint64_t position, bool) {
             if (!sql.has_outbox_row(batch, position)) goal.offsets[shard] = offset + 1;
