@@ -96,7 +96,7 @@ class Pace {
     const std::uint64_t elapsed_ms = now_ms - std::exchange(now_ms_, now_ms);
     if (is_starved_) {
       starved_ms_ += elapsed_ms;
-      idle_ms_ += elapsed_ms;
+      idle_ms_ = std::min(idle_ms_ + elapsed_ms, kMaxBacklogMs);  // the commit may never come
     }
     const double weight = std::max(std::exp2(-static_cast<double>(elapsed_ms) / kHalfLifeMs),
                                    kMinRecentCount / std::max(kMinRecentCount, recent_count_));
