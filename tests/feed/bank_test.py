@@ -130,6 +130,8 @@ def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder
         flushed_at = time.time()
         assert eventually(lambda: node.redis("FLUSHALL") == b"OK")
         await_archive(node, lambda: None)
+    await_wal_archive(node, wal)
+    node.stop(signal.SIGTERM)  # or its health checks would commit until SQL is a minute ahead of "earlier"
     assert "  from 2" in done(seshat("archive", archiver.to)) and len(list(archiver.to.glob("*.backup"))) == 1
     change = done(seshat("archive", archiver.to, "--flushes")).split()[0]
     bank.check(archiver.to, wal, ["--before", change], flushed_at - 1)
