@@ -100,7 +100,8 @@ class TcpTransport final : public Transport {
   // Returns a handler for asio. It closes the connection after an error, and otherwise calls `next`.
   template <class Next>
   auto on_success(const ConnectionPtr& connection, Next next) {
-    return [this, connection, next](const asio::error_code& error, const auto& result) -> void {
+    return [this, connection, next = std::move(next)](const asio::error_code& error,
+                                                      const auto& result) -> void {
       if (connection->state == State::kClosed) return;  // `this` may be gone
       if (error) return close(connection, error.message());
       next(result);
@@ -271,7 +272,8 @@ inline void TcpTransport::connect(const ConnectionPtr& connection,
   connection->state = State::kGreeting;
   const Tcp::endpoint endpoint = endpoints.front();
   endpoints.erase(endpoints.begin());
-  (void)open_socket(connection->socket, endpoint.protocol());
+  std::ignore =
+      open_socket(connection->socket, endpoint.protocol());  // async_connect() tries again
   connection->socket.async_connect(endpoint,
                                    [this, connection, endpoints](const asio::error_code& error) {
                                      if (connection->state == State::kClosed)
