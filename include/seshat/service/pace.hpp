@@ -93,6 +93,7 @@ class Pace {
     finished_count_ = starved_ms_ = 0;
   }
   void advance_to(std::uint64_t now_ms) {
+    if (now_ms <= now_ms_) return;  // a job's end is reported after the next job was queued
     const std::uint64_t elapsed_ms = now_ms - std::exchange(now_ms_, now_ms);
     if (is_starved_) {
       starved_ms_ += elapsed_ms;

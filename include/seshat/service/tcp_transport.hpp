@@ -272,8 +272,8 @@ inline void TcpTransport::connect(const ConnectionPtr& connection,
   connection->state = State::kGreeting;
   const Tcp::endpoint endpoint = endpoints.front();
   endpoints.erase(endpoints.begin());
-  std::ignore =
-      open_socket(connection->socket, endpoint.protocol());  // async_connect() tries again
+  // After an error, async_connect() opens the socket itself, or reports why it can't.
+  std::ignore = open_socket(connection->socket, endpoint.protocol());
   connection->socket.async_connect(endpoint,
                                    [this, connection, endpoints](const asio::error_code& error) {
                                      if (connection->state == State::kClosed)
