@@ -38,7 +38,6 @@ inline std::string_view kind_of(const Command& command) {
 inline std::string_view notes_on(std::string_view group) {
   if (group == "pubsub") {
     return R"(
-A message reaches the clients that have subscribed and read fast enough, on all nodes, at most once.
 [consistency.md](consistency.md#publishsubscribe) says what is promised. `PUBLISH` and `PUBSUB` count the clients of their own
 node, as in Redis Cluster, except for
 [applications that know one server](guide.md#applications-that-were-written-for-redis): they get the counts of all
@@ -52,10 +51,7 @@ Fields expire by the leader's time, as keys do, and never return after a failove
   }
   if (group == "list") {
     return R"(
-`BLPOP`, `BRPOP`, `BLMOVE`, `BRPOPLPUSH`, `BLMPOP` and, for sorted sets, `BZPOPMIN`, `BZPOPMAX` and `BZMPOP` wait until
-there is an element, or until their timeout in seconds is over; 0 means forever. Of the clients of one node, the one
-that has waited longest gets the first element. Clients of the leader come before those of followers.
-[consistency.md](consistency.md#queues) says what a client gets when the leader changes.
+[consistency.md](consistency.md#queues) says which waiting client is served first, and what it gets when the leader changes.
 )";
   }
   if (group == "scripting") {
@@ -85,11 +81,7 @@ store the count with the value.
   }
   if (group == "stream") {
     return R"(
-New ids contain the time of the log entry, so all nodes choose the same ones. With `~`, `XADD` and `XTRIM` remove
-entries in steps of 100.
-
-With `BLOCK`, `XREAD` and `XREADGROUP` wait until there is an entry. If several clients of one node wait in the same
-consumer group, the one that has waited longest is served first. `XREADGROUP`, `XCLAIM` and `XAUTOCLAIM` stop when
+With `~`, `XADD` and `XTRIM` remove entries in steps of 100. `XREADGROUP`, `XCLAIM` and `XAUTOCLAIM` stop when
 their reply reaches 8 MB; a further call returns the other entries. If a stream is removed or replaced, `XREAD` keeps
 waiting, and `XREADGROUP` ends with an error.
 )";
@@ -99,10 +91,8 @@ waiting, and `XREADGROUP` ends with an error.
 `EXEC` does nothing and answers null if a watched key has changed, or if its database was exchanged. `FLUSHDB` and
 `FLUSHALL` change a key that does not exist only if any key was created between `WATCH` and them.
 
-If a watched key does not exist, `EXEC` sometimes also answers null because another key was removed. The reason is
-that nodes remember only 16 bits of the hash of each removed key. Each removal between `WATCH` and `EXEC` causes this
-with a probability of 1 in 65,536. With 1,000 removals a second and 10 ms between `WATCH` and `EXEC`, it happens to
-one transaction in 6,500. Clients try again, as they do when a watched key has changed.
+If a watched key does not exist, `EXEC` sometimes also answers null because another key was removed. Each removal between `WATCH` and
+`EXEC` causes this with a probability of 1 in 65,536.
 
 The replies of a transaction may take 32 MB plus `limits.max_value_size_bytes`. If all nodes have the
 memory, they may take 1.5 times `limits.max_request_size_bytes`, up to 256 MB.
@@ -142,8 +132,7 @@ have. Usual patterns stay far below them.
 | `PUBSUB CHANNELS` | a million steps, and 128 for each channel | the same; other nodes leave their channels out |
 | prefixes of `CLIENT TRACKING` | 1,024 for each client | an error |
 
-A step looks at one byte of a pattern. The number of subscriptions has no limit; see
-[consistency.md](consistency.md#publishsubscribe) for what happens if they take long.
+A step looks at one byte of a pattern.
 
 ## Different
 
