@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 import pytest
-from nodes import ask
+from nodes import Node, ask
 from resp import Connection, plain
 from waiting import eventually
 
@@ -26,6 +26,14 @@ def sentinel(node, *words):
 def flags(node, of):
     line, = (line for line in plain(ask(node.cluster_port, "CLUSTER", "NODES")).splitlines() if f":{of.cluster_port}@" in line)
     return line.split()[2].split(",")
+
+
+def test_the_offset_of_a_new_node_counts_its_first_write(tmp_path):
+    """The first write often commits before the cluster has recorded its members."""
+    for number in range(1, 16):
+        with Node(number, tmp_path) as node:
+            assert eventually(lambda node=node: ask(node.port, "SET", "k", 1) == ("+", b"OK"), pause_s=0.001)
+            assert int(info(node.port, "replication")["master_repl_offset"]) > 0
 
 
 def test_healthy_nodes_have_all_fields():

@@ -12,6 +12,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
@@ -166,6 +167,9 @@ struct MemberStatus {
 // The status of the cluster: all members, each with its last status report.
 struct ClusterStatus {
   std::vector<MemberStatus> members;
+  // A new cluster takes writes a moment before it has recorded its members. Until then, `members`
+  // is empty, and this is the status of this node.
+  std::optional<MemberStatus> unrecorded_self = {};
 
   // Returns the age of the last report of `node`, or 0 if there is none.
   [[nodiscard]] std::uint64_t report_age_ms(NodeId node) const {
@@ -176,7 +180,8 @@ struct ClusterStatus {
   }
   // Returns what `node` last reported for `shard`, or an empty status.
   [[nodiscard]] GroupStatus group_status(NodeId node, GroupId shard) const {
-    for (const MemberStatus& member : members) {
+    for (const MemberStatus& member :
+         unrecorded_self ? std::span(&*unrecorded_self, 1) : std::span(members)) {
       if (member.info.id != node || !member.status) continue;
       for (const GroupStatus& group : member.status->groups) {
         if (group.group == shard) return group;

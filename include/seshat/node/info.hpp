@@ -265,7 +265,11 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
 inline ClusterStatus cluster_status_of(const NodeComponents& node) {
   const ClusterMember& local_member = node.local_member;
   ClusterStatus status;
-  if (!local_member.membership().record()) return status;
+  if (!local_member.membership().record()) {
+    status.unrecorded_self = {.info = {.id = local_member.id(), .addr = {}},
+                              .status = node_status_of(node)};
+    return status;
+  }
   for (const auto& [member, member_info] : local_member.membership().record()->members) {
     MemberStatus& member_status = status.members.emplace_back();
     member_status.info = member_info;
