@@ -48,8 +48,8 @@ $(TWO_UNITS): tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B
 # Programs that `make check` does not run. Only clang checks them.
 NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-# In the short form, two_units takes its place. A test includes the simulator's driver.
-FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
+# In the short form, two_units takes its place. Tests include nearly all of the simulators' drivers.
+FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER) $(SQL_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
 PLAIN_OK := $(if $(SHORT_LINT),,$(if $(CLANGXX),build/lint/plain/src/main.ok))
 TIDY_OK  := $(if $(SHORT_LINT),,$(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp)))

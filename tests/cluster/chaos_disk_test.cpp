@@ -434,7 +434,7 @@ TEST_CASE("chaos, a single client is not delayed when a follower's disk hangs or
 
 TEST_CASE(
     "chaos, fsync takes 200 ms on one node: writes continue, and a follower slows down nobody",
-    "[chaos]") {
+    "[chaos][nightly]") {
   const TemporaryDir dir;
   Chaos chaos({.started = false});
   const auto slow = [&](int node) { return dir.path() / ("slow-" + std::to_string(node)); };

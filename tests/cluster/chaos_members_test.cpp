@@ -124,7 +124,8 @@ class InterruptedChange {
   }
 };
 
-TEST_CASE("chaos, the leader is killed during a join, which still completes", "[chaos][members]") {
+TEST_CASE("chaos, the leader is killed during a join, which still completes",
+          "[chaos][members][nightly]") {
   InterruptedChange change("true");
   for (const Moment moment : kMoments) {
     change.cluster().join(4, 1);

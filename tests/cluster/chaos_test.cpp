@@ -216,7 +216,7 @@ TEST_CASE(
 }
 
 TEST_CASE("chaos 7, leader killed during writes: all nodes agree on the result of every write",
-          "[chaos]") {
+          "[chaos][nightly]") {
   Chaos chaos;
   chaos.start_transactions();
   chaos.start_queues();
@@ -389,7 +389,7 @@ TEST_CASE("chaos, a follower that restarts during a lease does not vote before t
   chaos.finish();
 }
 
-TEST_CASE("chaos, rolling restart: each node stops cleanly and returns", "[chaos]") {
+TEST_CASE("chaos, rolling restart: each node stops cleanly and returns", "[chaos][nightly]") {
   Chaos chaos;
   chaos.start_transactions();
   chaos.start_queues();
@@ -424,7 +424,7 @@ TEST_CASE("chaos, a follower that returns after a long isolation causes no elect
   chaos.finish();
 }
 
-TEST_CASE("chaos, unstable links and broken connections: writes continue", "[chaos]") {
+TEST_CASE("chaos, unstable links and broken connections: writes continue", "[chaos][nightly]") {
   Chaos chaos;
   chaos.start_transactions();
   const auto begin = SteadyClock::now();
@@ -446,7 +446,8 @@ TEST_CASE("chaos, unstable links and broken connections: writes continue", "[cha
   chaos.finish();
 }
 
-TEST_CASE("chaos, nodes are killed while they form a cluster, which still forms", "[chaos]") {
+TEST_CASE("chaos, nodes are killed while they form a cluster, which still forms",
+          "[chaos][nightly]") {
   constexpr Milliseconds kFounded = 5s;
   Milliseconds longest{0};
   for (int round = 0; round < 5; ++round) {

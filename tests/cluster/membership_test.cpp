@@ -35,7 +35,7 @@ void check_stops_by_itself(Cluster& cluster, int node) {
 
 TEST_CASE(
     "a cluster grows from one to five nodes and shrinks to three under load, without data loss",
-    "[members]") {
+    "[members][nightly]") {
   Cluster cluster({.nodes = 1, .spares = 4});
   RecordedLoad load(cluster);
   REQUIRE(load.await_writes(100, 20s));
@@ -147,7 +147,7 @@ std::uint64_t highest_term(Cluster& cluster, const std::vector<int>& nodes) {
 
 TEST_CASE(
     "a node that lost its data cannot vote under its old id until it has left and joined again",
-    "[members]") {
+    "[members][nightly]") {
   Cluster cluster;
   REQUIRE(cluster.settled());
   RecordedLoad load(cluster);
@@ -426,7 +426,7 @@ std::string redis_cli(const Cluster& cluster, int at, std::vector<std::string> w
   return run(words, 60s).output;
 }
 
-TEST_CASE("redis-cli can change members through any node", "[members]") {
+TEST_CASE("redis-cli can change members through any node", "[members][nightly]") {
   if (skips(no_redis_cli())) return;
   Cluster cluster({.nodes = 3, .spares = 1, .settings = {{"cluster.auto_promote", "false"}}});
   REQUIRE(cluster.settled());

@@ -74,7 +74,8 @@ std::vector<std::string> read_keys(Client client, std::uint64_t reads, std::uint
 
 }  // namespace
 
-TEST_CASE("a node serves more data than the memory of its control group can hold", "[memory]") {
+TEST_CASE("a node serves more data than the memory of its control group can hold",
+          "[memory][nightly]") {
   if (skips(ControlGroup::why_not())) return;
   const std::uint64_t limit_mb = variable_or("MEMORY_MB", sized(128, 512));
   const std::uint64_t keys = variable_or("KEYS", sized(25'000, 10'000'000));

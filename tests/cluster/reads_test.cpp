@@ -161,7 +161,7 @@ TEST_CASE("a leader that was paused for longer than its lease returns no old val
 }
 
 // Both keys of a pair are always written together, so a read of both must return equal values.
-TEST_CASE("MGET sees all keys at one moment, on every node") {
+TEST_CASE("MGET sees all keys at one moment, on every node", "[nightly]") {
   Cluster cluster({.settings = {{"storage.memory_mb", "96"}}});
   const int leader = cluster.leader();
   constexpr int kPairs = 8'000;

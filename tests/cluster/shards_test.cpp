@@ -176,7 +176,7 @@ TEST_CASE("every shard survives kill -9 of a node under load, and returns to it"
 }
 
 TEST_CASE("a node that joins takes its share of the replicas, and one that leaves gives them back",
-          "[shards]") {
+          "[shards][nightly]") {
   Cluster cluster(
       with_shards({.spares = 1, .settings = {{"raft.snapshot_interval_entries", "1000"}}}));
   REQUIRE(is_balanced(cluster));

@@ -368,7 +368,7 @@ TEST_CASE("a snapshot transfer resumes after a network failure longer than the l
 }
 
 TEST_CASE("kill -9 during a snapshot transfer leaves the old data, and the transfer starts again",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   SlowSnapshot slow;
   Cluster& cluster = slow.net.cluster;
   const std::uint64_t had = raft_number(cluster, slow.offline, "applied_durable_index");
@@ -585,7 +585,7 @@ TEST_CASE("a power failure right after log compaction loses no acknowledged writ
 }
 
 TEST_CASE("a power failure during the transfer or installation of a snapshot only repeats it",
-          "[snapshot]") {
+          "[snapshot][nightly]") {
   if (skips(why_no_disks())) return;
   LoopDisk disk;
   Cluster cluster({.settings = small_logs()});

@@ -117,6 +117,7 @@ def await_wal_archive(node, wal):
     require(lambda: any(map(has_it, wal.rglob("end"))), "the WAL is archived")
 
 
+@pytest.mark.nightly
 def test_keys_and_sql_fit_together_before_a_flush_and_at_the_end(cleanup, folder):
     cluster = start_bank(cleanup, 1)
     node, wal = cluster.nodes[0], cluster.directory / "wal"

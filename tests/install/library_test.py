@@ -107,6 +107,7 @@ def test_docs_show_an_example():
     assert (EXAMPLES / "hello.cpp").read_text() in (ROOT / "README.md").read_text(), "README.md shows another program"
 
 
+@pytest.mark.nightly
 def test_builds_with_pkg_config(prefix, build):
     build.mkdir()
     environment = os.environ | {"PKG_CONFIG_PATH": str(prefix / "lib/pkgconfig")}

@@ -93,7 +93,9 @@ def changed(scene, expression):
     return run(["sed", "-e", expression, f"docs/learn/scenes/{scene}.scene"])[1].splitlines()
 
 
-@pytest.mark.parametrize("page", sorted(PAGES.glob("*.md")), ids=lambda page: page.stem)
+# These two lessons compile the lab again, with a deliberate bug.
+@pytest.mark.parametrize("page", [pytest.param(page, marks=[pytest.mark.nightly] * page.stem.startswith(("5-", "8-")), id=page.stem)
+                                  for page in sorted(PAGES.glob("*.md"))])  # fmt: skip
 def test_page(page):
     output = ""
     pieces = re.compile(r"^```(\w+)\n(.*?)^```$|^<!-- play ([\w-]+): (.*) -->$", re.MULTILINE | re.DOTALL)

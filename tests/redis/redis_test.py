@@ -121,7 +121,7 @@ GENERATORS = {"strings": Generator, "collections": CollectionGenerator, "streams
               "latest": LatestGenerator}  # fmt: skip
 
 
-@pytest.mark.parametrize("kind", GENERATORS)
+@pytest.mark.parametrize("kind", [pytest.param(kind, marks=[pytest.mark.nightly] * (kind in ("streams", "latest", "bits"))) for kind in GENERATORS])
 def test_random(run, options, kind):
     ports = [run.redis("redis-8.8" if kind == "latest" else "redis-7.4"), run.seshat()]
     test, seed, found = RandomTest(ports, script.read_differences(), False, GENERATORS[kind]), str(options.seed or SEED), []
@@ -183,6 +183,7 @@ def test_same_as_redis(run, check):
 # ---- Moving keys ---------------------------------------------------------------------------------
 
 
+@pytest.mark.nightly
 def test_dump(run, options, monkeypatch):
     keys = max(options.count or 0, KEYS)
     for limit in "resp.REPLY_TIMEOUT_S", f"{__package__}.servers.START_LIMIT_S":  # more keys take longer to load and to save

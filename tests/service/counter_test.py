@@ -42,6 +42,7 @@ def program(tmp_path_factory):
     return folder / "counter"
 
 
+@pytest.mark.nightly
 def test_the_code_of_the_pages_compiles_and_counts(folder):
     core, *others = re.findall(r"```cpp\n(.*?)```", (ROOT / "docs/service.md").read_text(), re.DOTALL)
     assert core in (ROOT / "README.md").read_text() and re.search(r"struct .*} counter;", core, re.DOTALL)[0] in EXAMPLE.read_text()

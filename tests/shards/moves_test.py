@@ -84,6 +84,7 @@ def contents(client):
     return keys, client("DBSIZE"), client("XPENDING", "stream", "workers"), client.read_all(reads)
 
 
+@pytest.mark.nightly
 def test_all_types_move_there_and_back(start_cluster):
     cluster = start_cluster(1)
     node = ready(cluster)

@@ -66,6 +66,7 @@ def test_the_replay_creates_and_removes_files(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_damaged_archive(start_cluster):
     """rotation deletes old WAL, a restore needs only one intact copy of the rest, and a gap is an error"""
     cluster = start_cluster(1, starts=False)

@@ -453,7 +453,7 @@ TEST_CASE("a log is cut early only while it fills within seconds", "[snapshot][e
 // ---- The log behind a snapshot that is on its way -----------------------------------------------
 
 TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is on its way",
-          "[snapshot][exchange][waits]") {
+          "[snapshot][exchange][waits][nightly]") {
   MemoryDisk disk;
   Site site(disk, max_log_size(1 * kMegabyte));
   site.lead();

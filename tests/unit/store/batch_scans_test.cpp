@@ -9,7 +9,8 @@
 
 namespace seshat::batch_scans_test {
 
-TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once", "[store]") {
+TEST_CASE("scans of a batch find the right rows, and pass deleted ones only once",
+          "[store][nightly]") {
   tests::MemoryMap before, now;
   RowTable changes;
   for (int i = 10'000; i < 60'000; ++i) {

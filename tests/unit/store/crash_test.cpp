@@ -273,7 +273,7 @@ void four_lives(std::uint64_t seed, std::uint64_t cut_at) {
 }  // namespace
 
 TEST_CASE("after a power cut at any operation: all that was promised, and nothing invented",
-          "[store][crash][long]") {
+          "[store][crash][long][nightly]") {
   const std::uint64_t stride = every_crash() ? 1 : kSanitized ? 32 : 4;
   for (std::uint64_t seed = 0; seed < 4; ++seed) {
     const std::uint64_t operations = operations_of_a_life(seed * 100);

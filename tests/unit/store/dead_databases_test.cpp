@@ -68,7 +68,8 @@ TEST_CASE("a row names the number of its database, or belongs to none", "[store]
   CHECK_FALSE(store_detail::storage_number_of_row(""));
 }
 
-TEST_CASE("compactions remove the rows of a database that was emptied, and no others", "[store]") {
+TEST_CASE("compactions remove the rows of a database that was emptied, and no others",
+          "[store][nightly]") {
   EmptiedDatabaseTracker databases;
   CHECK_FALSE(databases.storage_numbers().has_dead_numbers());
   databases.update_from_durable_state(AppliedState{});

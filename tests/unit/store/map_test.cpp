@@ -34,7 +34,7 @@ struct OpenDatabase {
 TEST_CASE(
     "a key in a table that is not open is not in memory: nobody finds an empty value, or an old "
     "one",
-    "[store]") {
+    "[store][nightly]") {
   constexpr int kTables = 12;
   const auto key = [](int i) { return "key " + std::to_string(i); };
   const std::string path =
