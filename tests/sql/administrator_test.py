@@ -124,6 +124,9 @@ def test_the_password(start_cluster):
         return [each for each in ("the first", "by hand", "hashed") if node.try_sql("SELECT", **{**ADMIN, "password": each})]
 
     assert "the first" not in node.postgres_log() + node.log.read_text()
+    node.sql("ALTER ROLE postgres PASSWORD 'the first'", **{**ADMIN, "password": "the first"})  # another salt, as 1.2 sets it
+    same(passwords_after_restart(admin_password="the first"), ["the first"])
+    same(node.count("was changed after sql.admin_password"), 0)
     [(hashed,)] = node.sql("ALTER ROLE postgres PASSWORD 'by hand'", "CREATE ROLE r PASSWORD 'hashed'",
                            "SELECT rolpassword FROM pg_authid WHERE rolname = 'r'", **{**ADMIN, "password": "the first"})  # fmt: skip
     same(passwords_after_restart(admin_password="the first"), ["by hand"])

@@ -58,6 +58,18 @@ inline constexpr std::string_view kScramPrefix = "SCRAM-SHA-256$";
          to_base64(digest(EVP_sha256(), key("Client Key"))) + ":" + to_base64(key("Server Key"));
 }
 
+// Returns whether `hash` is that of `password`, with any salt and PostgreSQL's default iterations.
+[[nodiscard]] inline bool is_scram_hash_of(std::string_view hash, const std::string& password) {
+  if (!is_scram_hash(hash)) return false;
+  const std::string_view encoded = split(hash, "$:")[2];
+  std::string salt(encoded.size(), '\0');
+  EVP_DecodeBlock(reinterpret_cast<unsigned char*>(salt.data()),
+                  reinterpret_cast<const unsigned char*>(encoded.data()),
+                  static_cast<int>(encoded.size()));
+  salt.resize(std::min(encoded.find('='), encoded.size()) * 3 / 4);
+  return scram_hash(password, salt) == hash;
+}
+
 }  // namespace seshat
 
 #endif  // SESHAT_BASE_SCRAM_HPP

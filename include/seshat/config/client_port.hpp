@@ -35,7 +35,8 @@ inline constexpr std::string_view kAdviceForClusterClients =
     "Clients of Redis Cluster must use the port that client.cluster_port_offset opens";
 inline constexpr std::string_view kAdviceForPlainClients =
     "Followers answer MOVED, which only clients of Redis Cluster follow. To serve other clients "
-    "too, use client.mode = \"standalone\" and client.cluster_port_offset";
+    "too, use client.mode = \"standalone\" and client.cluster_port_offset. While you may still go "
+    "back to 1.2, follow docs/upgrade.md instead";
 
 // Identifies one of a node's ports. Replies name the same port of other nodes.
 struct ClientPort {

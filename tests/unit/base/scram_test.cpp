@@ -15,6 +15,13 @@ TEST_CASE("a password is hashed as PostgreSQL stores it (RFC 5802 §3)", "[base]
   CHECK(scram_hash("pencil", "0123456789abcdef") == kHashOfPencil);
 }
 
+TEST_CASE("a password is recognized in a hash with a salt of any length", "[base]") {
+  const std::string hash = scram_hash("pencil", std::string(GENERATE(1U, 2U, 3U, 16U), '\xff'));
+  CHECK(is_scram_hash_of(hash, "pencil"));
+  CHECK_FALSE(is_scram_hash_of(hash, "pen"));
+  CHECK_FALSE(is_scram_hash_of("", "pencil"));
+}
+
 TEST_CASE("a hash that was cut off is not taken for one", "[base]") {
   const std::string hash = kHashOfPencil;
   CHECK(is_scram_hash(hash));

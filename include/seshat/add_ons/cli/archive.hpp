@@ -115,7 +115,8 @@ inline void check_wal_history(const std::string& history_dir,
                           kRefused);
     err << "To restore the keys as they were just before one of these, give its first word to: "
            "seshat restore "
-        << directory << " --data-dir DIR --before CHANGE\n";
+        << directory << " --data-dir DIR --before CHANGE\n"
+        << "If the backups have SQL, add --without-sql, or --archive with its WAL archive.\n";
     return kDone;
   }
   Result<ArchiveReport> report = check_feed_archive(directory);

@@ -210,8 +210,8 @@ inline Result<void> restore_into_new_cluster(NewClusterWriter& cluster_writer,
     if (options.omits_sql) return {};
     if (options.restore_until_us && options.sql_config.archive_dir.empty())
       return Error{
-          "it has SQL, so --until needs --archive DIR, the sql.archive_dir of the nodes; "
-          "--without-sql restores only the keys"};
+          "it has SQL, so a restore to a moment needs --archive DIR, the sql.archive_dir of the "
+          "nodes; --without-sql restores only the keys"};
     if (!sql_restorer) {
       Result<postgres::PostgresHome> postgres_home =
           postgres::PostgresHome::open(cluster_writer.staging_dir(), options.sql_config.user);

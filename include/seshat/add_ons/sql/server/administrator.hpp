@@ -58,7 +58,8 @@ class Administrator {
     if (!is_new) return is_new.error();
     const bool has_lost_facts = row->at(2) == "t";  // with the database postgres
     if (!*is_new || has_lost_facts) {
-      if (row->at(1) != hash_)
+      // A primary of 1.2 sets the same password with another salt.
+      if (row->at(1) != hash_ && !is_scram_hash_of(row->at(1), password_))
         logger_.warn(
             "the password of postgres was changed after sql.admin_password, and stays. To set it "
             "again, give the setting a value that it never had");
