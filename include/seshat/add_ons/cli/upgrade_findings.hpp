@@ -52,8 +52,8 @@ namespace detail {
                (has_cluster_clients ? "a" : "no") +
                " client has asked for the slots since its start",
            "if you have only cluster clients, set client.mode = \"cluster\". If you have others "
-           "too, give "
-           "the cluster clients the port of client.cluster_port_offset"}};
+           "too, give the cluster clients the port of client.cluster_port_offset. Restart a "
+           "running seshat import with the program of 2.0"}};
 }
 
 [[nodiscard]] inline Findings check_upgrade_of_users(const OldNodeReplies& node,
