@@ -189,3 +189,19 @@ def test_a_bucket_with_the_least_rights(start_cluster, folder, cleanup, monkeypa
         settle(cluster)
     with restored(folder, storage.url, "--before", last_change(storage.url, "--flushes")) as copy:
         assert copy("GET", "a") == "1"
+
+
+def test_database_0_keeps_an_event_stream_that_it_got_after_a_backup_with_shards(start_cluster, folder):
+    cluster = start_cluster(1, "--cluster.shards=2")
+    node, keys = cluster.running()[0], cluster.database(0)
+    with Archiver(folder, [node]) as archiver:
+        done(node.seshat("reshard", 1))
+        keys("SESHAT.EVENTS", "SET", 0, "ended", "g", 100)
+        settle(cluster)
+    with restored(folder, archiver.to, "--until", "latest") as copy:
+        assert copy("SESHAT.EVENTS", "LIST") == keys("SESHAT.EVENTS", "LIST")
+
+
+def test_an_archiver_says_that_the_version_is_held(folder):
+    with Node(1, folder, "--cluster.auto_upgrade=false") as node, Archiver(folder, [await_writer([node])]) as archiver:
+        assert "version" in archiver.log.read_text()

@@ -192,8 +192,11 @@ inline Result<void> restore_with_feed(
   if (!key_count) return key_count.error();
   summary.keys_restored_until_ms = *until_ms;
   summary.key_count = *key_count;
+  // The cluster may have stopped dividing database 0 after the backup.
   if (layout.shard_count > 1)
-    result = cluster_writer.reshard(layout.shard_count, layout.is_database_0_unsharded);
+    result =
+        cluster_writer.reshard(layout.shard_count, layout.is_database_0_unsharded ||
+                                                       writer.has_event_stream_in_database_0());
   if (result && sql != nullptr) result = sql->settle_outboxes();
   if (result && sql != nullptr) result = sql->finish();
   return result ? cluster_writer.finish() : result;

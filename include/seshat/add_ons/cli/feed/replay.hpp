@@ -70,6 +70,9 @@ class ImportWriter final : public backup::RecordSink {
         (key.first == "SESHAT.BUDGET" || key.first == "SESHAT.EVENTS"))
       rules_[key].assign(words.begin(), words.end());
   }
+  [[nodiscard]] bool has_event_stream_in_database_0() const {
+    return rules_.contains({"SESHAT.EVENTS", 0});
+  }
   // Ends the import, and returns the number of keys.
   [[nodiscard]] Result<std::uint64_t> end_import() {
     queue(0, {"SESHAT.BUDGET", "INIT", ""});

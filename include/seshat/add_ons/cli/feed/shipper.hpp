@@ -106,7 +106,7 @@ class FeedShipment {
   struct Node {
     HostPort address;
     std::unique_ptr<Client> client = {};
-    bool has_failed = false;  // in this round
+    std::string failure = {};  // in this round; empty: none
   };
   // The file that the next one continues. This program or an earlier one has stored it.
   struct NewestFile {
@@ -224,7 +224,7 @@ class FeedShipment {
   }
   [[nodiscard]] static Error fail(Node& node, std::string problem) {
     node.client.reset();
-    node.has_failed = true;
+    node.failure = problem;
     return {std::move(problem)};
   }
   // Tries `attempt` at one node after the other, beginning with the one that has worked last.
@@ -233,8 +233,8 @@ class FeedShipment {
                                                                  Attempt attempt) {
     std::string problem;
     for (std::size_t i = 0; i < nodes_.size(); ++i, preferred = (preferred + 1) % nodes_.size()) {
-      if (nodes_[preferred].has_failed) continue;
-      auto result = attempt(nodes_[preferred]);
+      Node& node = nodes_[preferred];
+      auto result = node.failure.empty() ? attempt(node) : Error{node.failure};
       if (result) return result;
       if (problem.empty() || problem.find("NOREPLICA") != problem.npos)
         problem = result.error().text;
@@ -284,7 +284,7 @@ class FeedShipment {
   // ---- One round
 
   [[nodiscard]] Result<void> read_all_shards(Round& round) {
-    for (Node& node : nodes_) node.has_failed = false;
+    for (Node& node : nodes_) node.failure.clear();
     has_seen_other_history_ = false;
     bool needs_wal_end = true;
     const auto list_shards = [&](Node& node) -> Result<resp::Value> {
