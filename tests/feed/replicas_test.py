@@ -1,9 +1,10 @@
 """Redis and a second cluster follow the feed."""
 
+import shutil
 import signal
 
 from backups import done, refused, seshat
-from nodes import HOST, ask
+from nodes import HOST, SESHAT, Process, ask
 from resp import Connection, is_error
 from waiting import eventually
 
@@ -28,6 +29,64 @@ def test_redis_follows_through_any_node_without_a_second_copy(start_cluster, sta
     keys("INCRBYFLOAT", "sum", 0.1)
     replica.follow(second).check_equal(keys)
     assert full_copies(cluster) == 1
+
+
+def test_copies_notice_that_their_source_was_set_back(start_cluster, start_replica, folder):
+    """Redis copies all keys again, and a standby keeps the writes that only it has."""
+    cluster, target = start_cluster(1), start_cluster(1).database(0)
+    keys, [node] = cluster.with_feed(), cluster.running()
+    replica = start_replica().follow(node)
+
+    def restart_and_write(prefix, count, change_disk):
+        node.stop(signal.SIGTERM)
+        change_disk()
+        node.start()
+        client = cluster.database(0, cluster.await_writer())
+        client.pipeline([("SET", f"{prefix}{n:04}", 1) for n in range(count)])  # as long as a PING, so no offset is inside a command
+        return client
+
+    def set_back():
+        replica.pause()
+        standby.pause()
+        shutil.rmtree(node.data)
+        shutil.copytree(folder / "old", node.data)
+
+    with Standby(folder, keys, target) as standby:
+        standby.await_sync()
+        replica.await_writes(keys)
+        replica.await_writes(restart_and_write("lost", 50, lambda: shutil.copytree(node.data, folder / "old")))
+        assert eventually(lambda: target("GET", "lost0049") == "1")
+        assert full_copies(cluster) == 0  # a restart is no reason
+        keys = restart_and_write("next", 300, set_back)
+        for copy in replica, standby:
+            copy.process.send_signal(signal.SIGCONT)
+        assert eventually(lambda: full_copies(cluster) == 1)
+        replica.check_equal(keys)
+        assert eventually(lambda: "has restarted with older data" in standby.log.read_text() or standby.check())
+        assert (target("GET", "lost0049"), target("GET", "next0299")) == ("1", None)
+
+
+def test_a_standby_finds_all_nodes_through_a_follower(start_cluster, folder):
+    cluster, target = start_cluster(5, "--client.mode=replicated"), start_cluster(1).database(0)
+    cluster.with_feed()
+    leader = cluster.leader()
+    follower = next(node for node in cluster.running() if node is not leader)
+    assert eventually(lambda: "feed_replid" in cluster.database(0, follower).info("replication"))
+    with Standby(folder, follower, target) as standby:
+        standby.await_sync()
+        leader.kill()
+        follower.kill()
+        cluster.database(0, cluster.await_writer())("SET", "later", 1)
+        assert eventually(lambda: target("GET", "later") == "1" or standby.check())
+
+
+def test_a_standby_with_an_event_stream_follows_swapdb(start_cluster, folder):
+    source, target = start_cluster(1).with_feed(), start_cluster(1).database(0)
+    target("SESHAT.EVENTS", "SET", 3, "ended", "x", 100)
+    with Standby(folder, source, target) as standby:
+        standby.await_sync()
+        source.pipeline([("SELECT", 3), ("SET", "moved", 1), ("SWAPDB", 0, 3)])
+        assert eventually(lambda: target("GET", "moved") == "1" or standby.check())
 
 
 def test_restored_streams_reach_a_replica_without_a_new_copy(start_cluster, start_replica, folder):
@@ -158,3 +217,18 @@ def test_a_standby_needs_a_feed_and_a_finish_without_it_locks_nothing(start_clus
     old("SET", "missed", 1)
     assert "writes are missing" in refused(seshat(*words, "--finish", "--timeout", 1))
     old("SET", "accepted", 1)
+
+
+def test_the_switch_of_a_second_database_says_how_to_open_the_first(start_cluster, folder):
+    old, new = start_cluster(1).with_feed(), start_cluster(1).database(0)
+
+    def words(source, target, database):
+        return ["import", f"redis://{HOST}:{source.port}/{database}", "--into", f"{HOST}:{target.port}/{database}"]
+
+    for database in 1, 2:
+        with Process([SESHAT, *words(old, new, database), "--follow"], folder / f"follow-{database}.log", cwd=folder) as standby:
+            Standby.await_sync(standby)
+            if database == 2:
+                assert "both sides exchanged" in refused(seshat(*words(old, new, 2), "--finish"))
+                done(seshat(*words(new, old, 1), "--finish", "--force"))
+            done(seshat(*words(old, new, database), "--finish"))

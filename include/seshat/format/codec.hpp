@@ -296,6 +296,10 @@ void describe(auto& field, SameIgnoringConst<EventStream> auto& stream) {
   proto::EventStream::describe(field, stream);
 }
 
+void describe(auto& field, SameIgnoringConst<FeedEpoch> auto& epoch) {
+  proto::FeedEpoch::describe(field, epoch);
+}
+
 void describe(auto& field, SameIgnoringConst<Feed> auto& feed) {
   proto::Feed::describe(field, feed);
 }

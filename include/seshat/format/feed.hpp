@@ -26,26 +26,47 @@
 //   outbox BATCH ROW...     it runs these commands of at_commit. One with "-" in front has failed
 //   rule COMMAND            it changes a budget or an event stream. COMMAND is in RESP
 //
+// If all nodes return from old copies of their disks, the feed repeats offsets with other bytes. To
+// notice that, each leader begins an *epoch*, and a reader names the newest one that it has heard of:
+//
+//   offset    0         500       900
+//   reader    A ─────── B ─────── ──>      "B, 900": lost, because the feed has no epoch B
+//   feed      A ──── C ─────────── ──>     "A, 480": lost, because A ended at 400
+//
 // Threads: none inside.
 #ifndef SESHAT_FORMAT_FEED_HPP
 #define SESHAT_FORMAT_FEED_HPP
 
 #include <algorithm>
 #include <cstdint>
+#include <iterator>
 #include <string>
+#include <string_view>
+#include <vector>
 
 #include "seshat/base/bytes.hpp"
 #include "seshat/base/ordered_map.hpp"
+#include "seshat/base/text.hpp"
 
 namespace seshat {
+
+// The part of a feed that one leader has written.
+struct FeedEpoch {
+  std::uint64_t id = 0;  // its first Unix time in ms; a term would repeat on old disks
+  std::uint64_t first_offset = 0;
+
+  friend bool operator==(const FeedEpoch&, const FeedEpoch&) = default;
+};
 
 // Exists since cluster version 2.0.
 struct Feed {
   static constexpr char kRowPrefix = '\x7d';
   static constexpr std::uint64_t kPageBytes = 4096;
   static constexpr std::uint64_t kMinBytes = 1 << 20;
-  // All replication ids of one cluster begin with the same digits.
-  static constexpr std::size_t kClusterDigits = 20;
+  // A replication id has 40 digits: for the cluster, for `id`, and for an epoch.
+  static constexpr std::size_t kClusterDigits = 18;
+  static constexpr std::size_t kEpochDigits = 13;
+  static constexpr std::size_t kMaxEpochs = 32;
   // The value of `archived_until_ms` while an archive is wanted, but has no file.
   static constexpr std::uint64_t kNotArchivedYet = 1;
 
@@ -58,12 +79,44 @@ struct Feed {
   // What `seshat backup --feed` has reported. Only shard 1 has these Unix times.
   std::uint64_t archived_until_ms = 0;
   std::uint64_t archive_gap_at_ms = 0;
+  std::vector<FeedEpoch> epochs = {};  // the latest ones, oldest first
+  std::uint64_t term = 0;              // of the last epoch
 
   [[nodiscard]] bool is_on() const { return max_bytes != 0; }
   // Returns whether the feed would still have its last `kept_bytes` without its oldest page.
   [[nodiscard]] bool has_page_beyond(std::uint64_t kept_bytes) const {
     return first_offset + (is_on() ? kPageBytes + kept_bytes : 1) <= end_offset;
   }
+  void begin_epoch(std::uint64_t new_term, std::uint64_t now_ms) {
+    term = new_term;
+    epochs.push_back({std::max(now_ms, last_epoch() + 1), end_offset});
+    if (epochs.size() > kMaxEpochs) epochs.erase(epochs.begin());
+  }
+  [[nodiscard]] std::uint64_t last_epoch() const { return epochs.empty() ? 0 : epochs.back().id; }
+
+  // What the feed can tell a reader, who has the bytes before `offset`.
+  enum class Verdict : std::uint8_t {
+    kContinues,  // the feed has the next bytes
+    kBehind,     // they are gone, or the epoch is forgotten
+    kLost,       // the reader has bytes that the feed has lost
+  };
+  [[nodiscard]] Verdict judge(std::uint64_t epoch, std::uint64_t offset) const {
+    const auto next = std::ranges::upper_bound(epochs, epoch, {}, &FeedEpoch::id);
+    if (next == epochs.begin()) return Verdict::kBehind;
+    if (std::prev(next)->id != epoch ||
+        offset > (next == epochs.end() ? end_offset : next->first_offset))
+      return Verdict::kLost;
+    return offset >= first_offset ? Verdict::kContinues : Verdict::kBehind;
+  }
+  // Splits a replication id into its epoch, and the digits before it.
+  [[nodiscard]] static std::uint64_t epoch_of(std::string_view replication_id) {
+    return parse_number<std::uint64_t>(replication_id.substr(without_epoch(replication_id).size()))
+        .value_or(0);
+  }
+  [[nodiscard]] static std::string_view without_epoch(std::string_view replication_id) {
+    return replication_id.substr(0, 40 - kEpochDigits);
+  }
+
   // Returns the key of the page that has the byte at `offset`.
   [[nodiscard]] static std::string row_key(std::uint64_t offset) {
     std::string key(1, kRowPrefix);

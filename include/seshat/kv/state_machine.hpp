@@ -166,7 +166,7 @@ class KeyValueStateMachine final : public StateMachine {
   void attach_observers(Keyspace& keyspace);
   void undo_side_effects(Index index);
   void append_to_event_streams(Keyspace& keyspace);
-  void append_to_feed(Keyspace& keyspace);
+  void append_to_feed(Keyspace& keyspace, Term term);
   // Turns the exceeded limit of the last entry into kRetry, if another attempt may succeed.
   void allow_retry(Outcome& outcome, const raft::Entry& entry, const ApplyOptions& options,
                    Batch& batch);
@@ -432,8 +432,8 @@ inline Result<Outcome> KeyValueStateMachine::apply_decoded_entry(Batch& batch,
   if (key_event_collector_.has_stream_events() && outcome &&
       outcome->kind != Outcome::Kind::kLimitExceeded)
     append_to_event_streams(keyspace);
-  if (keyspace.feed() != nullptr && outcome && outcome->kind != Outcome::Kind::kLimitExceeded)
-    append_to_feed(keyspace);
+  if (state_.rules.feed.id != 0 && outcome && outcome->kind != Outcome::Kind::kLimitExceeded)
+    append_to_feed(keyspace, entry.term);
   if (keyspace.is_over_budget() && options.must_finish_quickly) {
     outcome = detail::too_slow_for_event_loop_error();
   } else if (keyspace.is_over_budget()) {
@@ -496,9 +496,12 @@ inline void KeyValueStateMachine::append_to_event_streams(Keyspace& keyspace) {
   }
 }
 
-inline void KeyValueStateMachine::append_to_feed(Keyspace& keyspace) {
+inline void KeyValueStateMachine::append_to_feed(Keyspace& keyspace, Term term) {
   using Upkeep = FeedRecorder::Upkeep;
   if (keyspace.is_over_budget() || keyspace.failed()) return;
+  if (Feed& feed = state_.rules.feed; feed.term != term.value)
+    feed.begin_epoch(term.value, state_.time_ms);
+  if (keyspace.feed() == nullptr) return;  // this entry has turned the feed on
   Upkeep upkeep = Upkeep::kNone;
   if (decoded_operation_.type == OperationType::kAdvanceClock)
     upkeep = decoded_operation_.disk_state == DiskSpaceState::kHasRoom ? Upkeep::kTick

@@ -118,4 +118,26 @@ TEST_CASE("the feed keeps its limit, and frees its space on a low disk or when i
 }
 
 }  // namespace
+TEST_CASE("a feed tells a reader that is behind from one whose bytes it has lost", "[feed]") {
+  using enum Feed::Verdict;
+  Feed feed;
+  feed.begin_epoch(1, 1000);
+  feed.end_offset = 400;
+  feed.begin_epoch(2, 3000);
+  feed.first_offset = 100;
+  feed.end_offset = 1000;
+  CHECK(feed.judge(1000, 400) == kContinues);
+  CHECK(feed.judge(3000, 200) == kContinues);  // it connected late, and still catches up
+  CHECK(feed.judge(3000, 1000) == kContinues);
+  CHECK(feed.judge(1000, 99) == kBehind);
+  CHECK(feed.judge(999, 200) == kBehind);
+  CHECK(feed.judge(1000, 401) == kLost);
+  CHECK(feed.judge(2000, 300) == kLost);
+  CHECK(feed.judge(3000, 1001) == kLost);
+
+  for (std::size_t i = 1; i < Feed::kMaxEpochs; ++i) feed.begin_epoch(2 + i, 3000);
+  CHECK(feed.judge(1000, 400) == kBehind);
+  CHECK(feed.judge(3000, 1000) == kContinues);
+}
+
 }  // namespace seshat::feed_test

@@ -53,7 +53,12 @@ class FeedServer final : public ServerAddOn {
     if (!store().routing_table().is_unsharded_cluster()) return;
     const auto access_state = store().access_state(kFirstDataGroup).latest();
     append_field(out, "feed_replid",
-                 replication_id(server_.control, feed.id, access_state->ownership->move_number));
+                 replication_id(server_.control, feed.id, access_state->ownership->move_number,
+                                feed.last_epoch()));
+    std::string epochs;
+    for (const FeedEpoch& epoch : feed.epochs)
+      epochs += std::to_string(epoch.id) + "=" + std::to_string(epoch.first_offset) + ",";
+    append_field(out, "feed_epochs", epochs.substr(0, epochs.size() - 1));
     append_field(out, "feed_first_offset", feed.first_offset);
     append_field(out, "feed_offset", feed.end_offset);
     append_field(out, "feed_full_copies", replicas_->full_copy_count);

@@ -5,7 +5,8 @@
 //                          └── +FULLRESYNC ──> kCopying ──> kLoading ── REPLCONF ACK ──┘
 //
 // Every node has the same feed, so a replica can continue at any of them. A replica never holds the
-// feed back: it is disconnected when its next bytes are gone.
+// feed back: it is disconnected when its next bytes are gone. It is also disconnected when an epoch
+// begins (format/feed.hpp). It then continues with the new id, as after a failover of Redis.
 //
 // Memory:  about 2 MB for each replica.
 // Threads: the event loop. The feed is read on the storage's threads.
@@ -44,10 +45,13 @@ struct Replicas {
 // Identifies a sequence of offsets without a gap. A move of keys is a gap, because the feed does not
 // have it. A restore and a recovery change the cluster's id.
 [[nodiscard]] inline std::string replication_id(const ServerControl& server, std::uint64_t feed_id,
-                                                std::uint64_t move_number) {
-  return sha1_hex(server.topology().cluster_id).substr(0, Feed::kClusterDigits) +
-         sha1_hex(std::to_string(feed_id) + " " + std::to_string(move_number))
-             .substr(Feed::kClusterDigits);
+                                                std::uint64_t move_number, std::uint64_t epoch) {
+  const std::string digits =
+      sha1_hex(server.topology().cluster_id).substr(0, Feed::kClusterDigits) +
+      sha1_hex(std::to_string(feed_id) + " " + std::to_string(move_number));
+  const std::string epoch_digits = std::string(Feed::kEpochDigits, '0') + std::to_string(epoch);
+  return std::string(Feed::without_epoch(digits)) +
+         epoch_digits.substr(epoch_digits.size() - Feed::kEpochDigits);
 }
 
 class ReplicaSession final : public ConnectionAddOn {
@@ -149,8 +153,9 @@ class ReplicaSession final : public ConnectionAddOn {
       return refuse(request, error);
     feed_id_ = feed.id;
     move_number_ = store().access_state(kFirstDataGroup).latest()->ownership->move_number;
-    const std::string id = replication_id(requests_.host.control(), feed_id_, move_number_);
-    if (id == wanted_id && offset_ >= feed.first_offset && offset_ <= feed.end_offset) {
+    const std::string id = take_newest_id();
+    if (Feed::without_epoch(id) == Feed::without_epoch(wanted_id) &&
+        feed.judge(Feed::epoch_of(wanted_id), offset_) == Feed::Verdict::kContinues) {
       ++replicas_->continuation_count;
       return accept(request, State::kFollowing, "CONTINUE " + id);
     }
@@ -188,8 +193,11 @@ class ReplicaSession final : public ConnectionAddOn {
                                          requests_.session.database_count});
     requests_.reply_stream = {this, command_};
     accept(request, State::kCopying,
-           "FULLRESYNC " + replication_id(requests_.host.control(), feed_id_, move_number_) + " " +
-               std::to_string(offset_));
+           "FULLRESYNC " + take_newest_id() + " " + std::to_string(offset_));
+  }
+  [[nodiscard]] std::string take_newest_id() {
+    epoch_ = store().live_shard(kFirstDataGroup).latest_rules().feed.last_epoch();
+    return replication_id(requests_.host.control(), feed_id_, move_number_, epoch_);
   }
   void accept(Request& request, State state, const std::string& reply) {
     if (state_ == State::kStarting) {
@@ -203,7 +211,7 @@ class ReplicaSession final : public ConnectionAddOn {
     requests_.finish(request);
   }
 
-  // Returns nullopt if the feed does not continue at `offset_`.
+  // Returns nullopt if the feed does not continue at `offset_`, and "" if another epoch has begun.
   [[nodiscard]] std::optional<std::string> read_chunk() const {
     const ShardView view = store().open_view(kFirstDataGroup, 0);
     std::string bytes;
@@ -215,10 +223,12 @@ class ReplicaSession final : public ConnectionAddOn {
         view.access_state->ownership->move_number != move_number_ ||
         !feed.read(*view.rows, offset_, kChunkBytes, bytes))
       return std::nullopt;
-    return bytes;
+    return feed.last_epoch() > epoch_ ? std::string() : bytes;
   }
   void send_chunk(Request& request, std::optional<std::string> chunk) {
-    if (chunk) {
+    if (chunk && chunk->empty()) {
+      disconnect();
+    } else if (chunk) {
       offset_ += chunk->size();
       request.reply = *std::move(chunk);
     } else {
@@ -246,6 +256,7 @@ class ReplicaSession final : public ConnectionAddOn {
   State state_ = State::kIdle;
   std::uint64_t feed_id_ = 0;
   std::uint64_t move_number_ = 0;
+  std::uint64_t epoch_ = 0;   // that the replica has heard of
   std::uint64_t offset_ = 0;  // of the next byte to send
   std::uint64_t backup_id_ = 0;
   std::unique_ptr<backup_commands::SyncRdbEncoder> encoder_;

@@ -178,16 +178,18 @@ inline bool refuse_if_target_is_full(WriteCall& call) {
   return true;
 }
 
-// Returns why two databases must keep their keys, or "".
-inline std::string_view find_swap_refusal(const DatabaseRules& rules, std::uint32_t first,
+// Returns why two databases must keep their keys, or "". An import brings its source's streams.
+inline std::string_view find_swap_refusal(Keyspace& keyspace, std::uint32_t first,
                                           std::uint32_t second) {
+  const DatabaseRules& rules = keyspace.rules();
   const auto has_budget = [&](std::uint32_t database) {
     return find_by_database(rules.budgets, database) != nullptr;
   };
   if (rules.policy_of(first) != rules.policy_of(second) || has_budget(first) != has_budget(second))
     return "ERR these databases have different eviction policies; see SESHAT.BUDGET LIST";
-  if (first != second && (find_by_database(rules.event_streams, first) != nullptr ||
-                          find_by_database(rules.event_streams, second) != nullptr))
+  if (first != second && !keyspace.is_import_batch() &&
+      (find_by_database(rules.event_streams, first) != nullptr ||
+       find_by_database(rules.event_streams, second) != nullptr))
     return "ERR a database with an event stream can't be swapped; see SESHAT.EVENTS LIST";
   return {};
 }
@@ -488,8 +490,7 @@ inline void swapdb(WriteCall& call) {
   if (call.is_validation_only()) return;
   const auto first = static_cast<std::uint32_t>(*first_database);
   const auto second = static_cast<std::uint32_t>(*second_database);
-  if (const auto refusal = find_swap_refusal(call.keyspace->rules(), first, second);
-      !refusal.empty())
+  if (const auto refusal = find_swap_refusal(*call.keyspace, first, second); !refusal.empty())
     return call.reply.error(refusal);
   call.keyspace->swap_databases(first, second);
   call.reply.simple_string("OK");

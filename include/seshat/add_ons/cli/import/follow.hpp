@@ -616,6 +616,10 @@ inline Result<void> lock_source_and_wait(const Options& options, ImportTarget& t
   }
   const Result<resp::Value> locked = source.call(lock, 10'000);
   if (!locked && locked.error().text.find("NOPERM") != std::string::npos) return locked.error();
+  if (!locked && locked.error().text.find("OTHERIMPORT") != std::string::npos)
+    return Error{locked.error().text +
+                 ". If an earlier switch has locked that database, and its clients have moved, "
+                 "open it: run that --finish with both sides exchanged, and with --force"};
   const Result<void> caught_up = locked ? wait_for_feed(options, target, source) : locked.error();
   if (caught_up) return {};
   return Error{caught_up.error().text +

@@ -55,9 +55,23 @@ struct MasterConnection {
   }
   // Returns whether `id` is the master's current or previous replication id.
   [[nodiscard]] bool has_replication_id(const std::string& id) const {
+    if (is_seshat())
+      return Feed::without_epoch(id) == Feed::without_epoch(info_field("master_replid"));
     return id == info_field("master_replid") || id == info_field("master_replid2");
   }
   [[nodiscard]] bool is_seshat() const { return !info_field("seshat_version").empty(); }
+
+  // Returns what the feed of a Seshat node says to a reader at `offset`.
+  [[nodiscard]] Feed::Verdict judge(const std::string& replication_id, std::uint64_t offset) const {
+    Feed feed{.first_offset = info_field_as_number("feed_first_offset"),
+              .end_offset = replication_offset()};
+    const std::string epochs = info_field("feed_epochs");
+    const std::vector<std::string_view> numbers = split(epochs, "=,");
+    for (std::size_t i = 0; i + 1 < numbers.size(); i += 2)
+      feed.epochs.push_back({parse_number<std::uint64_t>(numbers[i]).value_or(0),
+                             parse_number<std::uint64_t>(numbers[i + 1]).value_or(0)});
+    return feed.judge(Feed::epoch_of(replication_id), offset);
+  }
 
   // Sends a request and returns the reply. An error reply is returned as an Error.
   [[nodiscard]] Result<resp::Value> call(const std::vector<std::string>& words,
@@ -80,6 +94,9 @@ struct ReplicationPosition {
   // same replication history up to this offset, and its backlog must still contain all later
   // writes.
   [[nodiscard]] bool can_resume_from(const MasterConnection& master) const {
+    if (master.is_seshat())
+      return master.has_replication_id(replication_id) &&
+             master.judge(replication_id, offset) == Feed::Verdict::kContinues;
     const std::uint64_t history_end_offset =
         replication_id == master.info_field("master_replid")
             ? master.replication_offset() + 1
@@ -92,9 +109,10 @@ struct ReplicationPosition {
   // an older RDB file, because a new copy would then lose data. The master's replication backlog
   // tells the two cases apart: a restart empties it, but a failover does not.
   [[nodiscard]] bool is_safe_to_recopy_from(const MasterConnection& master) const {
-    if (master.is_seshat())  // a cluster loses no writes, also if its feed has a gap
+    if (master.is_seshat())  // a gap in its feed is no loss
       return replication_id.starts_with(
-          master.info_field("master_replid").substr(0, Feed::kClusterDigits));
+                 master.info_field("master_replid").substr(0, Feed::kClusterDigits)) &&
+             master.judge(replication_id, offset) != Feed::Verdict::kLost;
     const std::uint64_t previous_history_end_offset =
         master.info_field_as_number("second_repl_offset");
     const bool has_lost_writes = replication_id == master.info_field("master_replid2") &&
@@ -184,7 +202,8 @@ class ImportSource {
       }
       if (masters)
         problem =
-            "the server has restarted, or is not the one that was copied. To replace the copy by "
+            "the server has restarted with older data, or is not the one that was copied. To "
+            "replace the copy by "
             "its keys, run --follow --force";
       if (problem.empty()) problem = masters.error().text;
     }
@@ -238,8 +257,14 @@ class ImportSource {
     if (server.info_field("cluster_enabled") == "1" && !server.is_seshat())
       return connect_to_cluster_masters(server);
     if (options_.should_follow_source || options_.should_finish_import) {
+      const std::size_t known_count = known_addresses_.size();
       remember_master_and_replicas(server);
       if (server.is_seshat()) {
+        // A follower names only its leader, which names all the others.
+        if (known_addresses_.size() > known_count && server.info_field("role") != "master") {
+          if (const auto leader = connect(known_addresses_.back()))
+            remember_master_and_replicas(*leader);
+        }
         if (Result<void> described = describe_feed_as_backlog(server); !described)
           return described.error();
       } else if (server.info_field("role") != "master")
@@ -268,11 +293,13 @@ class ImportSource {
     // Unlike INFO, this is never out of date.
     const Result<resp::Value> offset = node.call({"SESHAT.FEED", "OFFSET"}, request_timeout_ms_);
     if (!offset) return offset.error();
-    node.info_reply.insert(
-        0, "\ncluster_enabled:0\nmaster_replid:" + node.info_field("feed_replid") +
-               "\nmaster_repl_offset:" + std::to_string(offset->integer) +
-               "\nrepl_backlog_first_byte_offset:" +
-               std::to_string(node.info_field_as_number("feed_first_offset") + 1) + "\n");
+    // The node may have caught up with a new epoch since the first INFO.
+    Result<resp::Value> replication = node.call({"INFO", "replication"}, request_timeout_ms_);
+    if (!replication) return replication.error();
+    node.info_reply.insert(0, replication->text);
+    node.info_reply.insert(0,
+                           "\ncluster_enabled:0\nmaster_replid:" + node.info_field("feed_replid") +
+                               "\nmaster_repl_offset:" + std::to_string(offset->integer) + "\n");
     return {};
   }
 
