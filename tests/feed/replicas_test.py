@@ -63,6 +63,12 @@ def test_copies_notice_that_their_source_was_set_back(start_cluster, start_repli
         assert eventually(lambda: full_copies(cluster) == 1)
         replica.check_equal(keys)
         assert eventually(lambda: "has restarted with older data" in standby.log.read_text() or standby.check())
+        # A new feed does not make the standby forget.
+        reports = standby.log.read_text().count("older data")
+        keys("SESHAT.FEED", "DEL")
+        assert eventually(lambda: "has no feed" in standby.log.read_text() or standby.check())
+        keys("SESHAT.FEED", "SET", "1mb")
+        assert eventually(lambda: standby.log.read_text().count("older data") > reports or standby.check())
         assert (target("GET", "lost0049"), target("GET", "next0299")) == ("1", None)
 
 
@@ -162,6 +168,10 @@ def test_a_standby_copies_again_after_a_gap(start_cluster, folder):
         standby.await_sync()
         source.pipeline([("SESHAT.FEED", "DEL"), ("SET", "unseen", 1), ("SESHAT.FEED", "SET", "1mb")])
         assert eventually(lambda: target("GET", "unseen") == "1" or standby.check())
+        for shards in 3, 1:
+            done(seshat("reshard", shards, "--force", "--addr", f"{HOST}:{source.port}"))
+        source("SET", "resharded", 1)
+        assert eventually(lambda: target("GET", "resharded") == "1" or standby.check())
 
 
 def test_a_switch_locks_the_old_cluster_which_can_then_follow_the_new(start_cluster, folder):

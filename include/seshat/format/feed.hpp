@@ -52,7 +52,7 @@ namespace seshat {
 
 // The part of a feed that one leader has written.
 struct FeedEpoch {
-  std::uint64_t id = 0;  // its first Unix time in ms; a term would repeat on old disks
+  std::uint64_t id = 0;  // random, because terms and times repeat on old disks
   std::uint64_t first_offset = 0;
 
   friend bool operator==(const FeedEpoch&, const FeedEpoch&) = default;
@@ -79,7 +79,7 @@ struct Feed {
   // What `seshat backup --feed` has reported. Only shard 1 has these Unix times.
   std::uint64_t archived_until_ms = 0;
   std::uint64_t archive_gap_at_ms = 0;
-  std::vector<FeedEpoch> epochs = {};  // the latest ones, oldest first
+  std::vector<FeedEpoch> epochs = {};  // the latest ones, oldest first; they outlast DEL
   std::uint64_t term = 0;              // of the last epoch
 
   [[nodiscard]] bool is_on() const { return max_bytes != 0; }
@@ -87,9 +87,9 @@ struct Feed {
   [[nodiscard]] bool has_page_beyond(std::uint64_t kept_bytes) const {
     return first_offset + (is_on() ? kPageBytes + kept_bytes : 1) <= end_offset;
   }
-  void begin_epoch(std::uint64_t new_term, std::uint64_t now_ms) {
+  void begin_epoch(std::uint64_t new_term, std::uint64_t random_number) {
     term = new_term;
-    epochs.push_back({std::max(now_ms, last_epoch() + 1), end_offset});
+    epochs.push_back({random_number % 10'000'000'000'000, end_offset});  // kEpochDigits
     if (epochs.size() > kMaxEpochs) epochs.erase(epochs.begin());
   }
   [[nodiscard]] std::uint64_t last_epoch() const { return epochs.empty() ? 0 : epochs.back().id; }
@@ -97,15 +97,14 @@ struct Feed {
   // What the feed can tell a reader, who has the bytes before `offset`.
   enum class Verdict : std::uint8_t {
     kContinues,  // the feed has the next bytes
-    kBehind,     // they are gone, or the epoch is forgotten
-    kLost,       // the reader has bytes that the feed has lost
+    kBehind,     // they are gone
+    kLost,       // the reader has bytes that the feed has lost, or its epoch is forgotten
   };
   [[nodiscard]] Verdict judge(std::uint64_t epoch, std::uint64_t offset) const {
-    const auto next = std::ranges::upper_bound(epochs, epoch, {}, &FeedEpoch::id);
-    if (next == epochs.begin()) return Verdict::kBehind;
-    if (std::prev(next)->id != epoch ||
-        offset > (next == epochs.end() ? end_offset : next->first_offset))
-      return Verdict::kLost;
+    const auto found = std::ranges::find(epochs, epoch, &FeedEpoch::id);
+    if (found == epochs.end()) return Verdict::kLost;
+    const auto next = std::next(found);
+    if (offset > (next == epochs.end() ? end_offset : next->first_offset)) return Verdict::kLost;
     return offset >= first_offset ? Verdict::kContinues : Verdict::kBehind;
   }
   // Splits a replication id into its epoch, and the digits before it.

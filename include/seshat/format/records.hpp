@@ -331,6 +331,7 @@ struct Operation {
   // node reads them just before the write. See encode_lock_ids().
   std::string_view deferred_read_keys = {};
   // If not 0, the seed of its scripts' random numbers. It is the same in all attempts of a request.
+  // The first entry of a term also has one, for the feed's epoch.
   std::uint64_t random_seed = 0;
   // The shard refuses the write if it publishes, because the message could overtake an earlier one.
   bool must_not_publish = false;

@@ -20,6 +20,7 @@
 #include <algorithm>
 #include <array>
 #include <atomic>
+#include <bit>
 #include <cstdint>
 #include <functional>
 #include <memory>
@@ -499,8 +500,11 @@ inline void KeyValueStateMachine::append_to_event_streams(Keyspace& keyspace) {
 inline void KeyValueStateMachine::append_to_feed(Keyspace& keyspace, Term term) {
   using Upkeep = FeedRecorder::Upkeep;
   if (keyspace.is_over_budget() || keyspace.failed()) return;
-  if (Feed& feed = state_.rules.feed; feed.term != term.value)
-    feed.begin_epoch(term.value, state_.time_ms);
+  if (Feed& feed = state_.rules.feed; feed.term != term.value) {
+    std::uint64_t seed = (state_.time_ms + term.value * kSplitmix64Step) ^
+                         std::rotl(decoded_operation_.random_seed, 32);
+    feed.begin_epoch(term.value, splitmix64(seed));
+  }
   if (keyspace.feed() == nullptr) return;  // this entry has turned the feed on
   Upkeep upkeep = Upkeep::kNone;
   if (decoded_operation_.type == OperationType::kAdvanceClock)

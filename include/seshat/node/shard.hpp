@@ -335,6 +335,7 @@ class Shard final : public Group {
   LockQueue lock_queue_{state_machine_.access_state(), environment_.clock,
                         std::bind_front(&Shard::stamp_and_propose, this)};
   mutable LeaderClock leader_clock_;
+  Term seeded_term_;  // the last one in which this node has proposed an entry
   ExpiryScheduler expiry_scheduler_;
   Term last_expiry_scan_term_;  // the term in which expiry_scheduler_ was last used
   ApplyLagTracker apply_lag_tracker_;
@@ -384,6 +385,12 @@ inline Index Shard::stamp_and_propose(Operation&& operation, Waiter& waiter) {
   // Only the leader sets the timestamp. On a follower, propose() refuses the operation.
   if (raft().is_leader()) operation.time_ms = leader_time_ms();
   operation.cluster_version = environment_.membership.cluster_version();
+  // The first entry of a term names an epoch of the feed. Its timestamp can repeat on an old disk.
+  if (seeded_term_ != raft().current_term() && raft().is_leader()) {
+    seeded_term_ = raft().current_term();
+    if (operation.random_seed == 0 && operation.cluster_version >= ClusterVersion::k2_0)
+      operation.random_seed = environment_.clock.wall_clock_ms();
+  }
   const Index index = replica_->propose(codec::encode(operation), waiter);
   if (operation.step_budget == StepBudget::kSmall && has_scripts(operation.type))
     last_script_attempt_index_ = index;

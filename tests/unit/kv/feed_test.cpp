@@ -109,12 +109,16 @@ TEST_CASE("the feed keeps its limit, and frees its space on a low disk or when i
   node.tick(DiskSpaceState::kLow);
   CHECK(node.stored_bytes() / Feed::kPageBytes == Feed::kMinBytes / Feed::kPageBytes);
   const std::uint64_t old_id = node.feed().id;
+  const std::uint64_t old_epoch = node.feed().last_epoch();
   node.ok("SESHAT.FEED DEL");
   node.tick();
   CHECK(node.stored_bytes() == 0);
-  CHECK(node.feed() == Feed{});
+  CHECK(node.feed().id == 0);
   node.ok("SESHAT.FEED SET 1mb");
   CHECK(node.feed().id != old_id);
+  node.write_megabytes(1);
+  CHECK(node.feed().read(node.db.map, node.feed().first_offset, 1, bytes));
+  CHECK(node.feed().judge(old_epoch, 1) == Feed::Verdict::kBehind);
 }
 
 }  // namespace
@@ -130,13 +134,12 @@ TEST_CASE("a feed tells a reader that is behind from one whose bytes it has lost
   CHECK(feed.judge(3000, 200) == kContinues);  // it connected late, and still catches up
   CHECK(feed.judge(3000, 1000) == kContinues);
   CHECK(feed.judge(1000, 99) == kBehind);
-  CHECK(feed.judge(999, 200) == kBehind);
   CHECK(feed.judge(1000, 401) == kLost);
   CHECK(feed.judge(2000, 300) == kLost);
   CHECK(feed.judge(3000, 1001) == kLost);
 
-  for (std::size_t i = 1; i < Feed::kMaxEpochs; ++i) feed.begin_epoch(2 + i, 3000);
-  CHECK(feed.judge(1000, 400) == kBehind);
+  for (std::size_t i = 1; i < Feed::kMaxEpochs; ++i) feed.begin_epoch(2 + i, i);
+  CHECK(feed.judge(1000, 400) == kLost);
   CHECK(feed.judge(3000, 1000) == kContinues);
 }
 

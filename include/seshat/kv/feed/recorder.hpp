@@ -116,7 +116,10 @@ class FeedRecorder {
       rows.erase(Feed::row_key(feed.first_offset));
       feed.first_offset += Feed::kPageBytes;
     }
-    if (!feed.is_on() && !feed.has_page_beyond(0)) feed = {};
+    if (feed.is_on() || feed.has_page_beyond(0)) return;
+    // A later feed continues with these offsets, so that the epochs stay true.
+    feed.end_offset = feed.first_offset;
+    feed.id = feed.time_ms = 0;
   }
 
   std::string commands_;
