@@ -31,6 +31,19 @@ def test_redis_follows_through_any_node_without_a_second_copy(start_cluster, sta
     assert full_copies(cluster) == 1
 
 
+def test_a_replica_takes_the_new_id_after_each_election(start_cluster, start_replica):
+    cluster = start_cluster(3)
+    keys = cluster.with_feed()
+    replica = start_replica().follow(keys)
+    replica.await_writes(keys)
+    for _ in range(6):
+        old_id = replica.info()["master_replid"]
+        done(cluster.leader().seshat("transfer-leader", cluster.leader().id % 3 + 1))
+        assert eventually(lambda old_id=old_id: replica.info()["master_replid"] != old_id)
+    replica.check_equal(keys)
+    assert full_copies(cluster) == 1
+
+
 def test_copies_notice_that_their_source_was_set_back(start_cluster, start_replica, folder):
     """Redis copies all keys again, and a standby keeps the writes that only it has."""
     cluster, target = start_cluster(1), start_cluster(1).database(0)
@@ -62,13 +75,13 @@ def test_copies_notice_that_their_source_was_set_back(start_cluster, start_repli
             copy.process.send_signal(signal.SIGCONT)
         assert eventually(lambda: full_copies(cluster) == 1)
         replica.check_equal(keys)
-        assert eventually(lambda: "has restarted with older data" in standby.log.read_text() or standby.check())
+        assert eventually(lambda: "was set back" in standby.log.read_text() or standby.check())
         # A new feed does not make the standby forget.
-        reports = standby.log.read_text().count("older data")
+        reports = standby.log.read_text().count("was set back")
         keys("SESHAT.FEED", "DEL")
         assert eventually(lambda: "has no feed" in standby.log.read_text() or standby.check())
         keys("SESHAT.FEED", "SET", "1mb")
-        assert eventually(lambda: standby.log.read_text().count("older data") > reports or standby.check())
+        assert eventually(lambda: standby.log.read_text().count("was set back") > reports or standby.check())
         assert (target("GET", "lost0049"), target("GET", "next0299")) == ("1", None)
 
 
@@ -166,8 +179,6 @@ def test_a_standby_copies_again_after_a_gap(start_cluster, folder):
     source, target = start_cluster(1).with_feed(), start_cluster(1).database(0)
     with Standby(folder, source, target) as standby:
         standby.await_sync()
-        source.pipeline([("SESHAT.FEED", "DEL"), ("SET", "unseen", 1), ("SESHAT.FEED", "SET", "1mb")])
-        assert eventually(lambda: target("GET", "unseen") == "1" or standby.check())
         for shards in 3, 1:
             done(seshat("reshard", shards, "--force", "--addr", f"{HOST}:{source.port}"))
         source("SET", "resharded", 1)

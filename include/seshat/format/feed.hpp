@@ -79,7 +79,7 @@ struct Feed {
   // What `seshat backup --feed` has reported. Only shard 1 has these Unix times.
   std::uint64_t archived_until_ms = 0;
   std::uint64_t archive_gap_at_ms = 0;
-  std::vector<FeedEpoch> epochs = {};  // the latest ones, oldest first; they outlast DEL
+  std::vector<FeedEpoch> epochs = {};  // the latest ones, oldest first
   std::uint64_t term = 0;              // of the last epoch
 
   [[nodiscard]] bool is_on() const { return max_bytes != 0; }

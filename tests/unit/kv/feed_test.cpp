@@ -109,16 +109,12 @@ TEST_CASE("the feed keeps its limit, and frees its space on a low disk or when i
   node.tick(DiskSpaceState::kLow);
   CHECK(node.stored_bytes() / Feed::kPageBytes == Feed::kMinBytes / Feed::kPageBytes);
   const std::uint64_t old_id = node.feed().id;
-  const std::uint64_t old_epoch = node.feed().last_epoch();
   node.ok("SESHAT.FEED DEL");
   node.tick();
   CHECK(node.stored_bytes() == 0);
-  CHECK(node.feed().id == 0);
+  CHECK(node.feed() == Feed{});
   node.ok("SESHAT.FEED SET 1mb");
   CHECK(node.feed().id != old_id);
-  node.write_megabytes(1);
-  CHECK(node.feed().read(node.db.map, node.feed().first_offset, 1, bytes));
-  CHECK(node.feed().judge(old_epoch, 1) == Feed::Verdict::kBehind);
 }
 
 }  // namespace

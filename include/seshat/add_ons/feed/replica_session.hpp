@@ -223,7 +223,7 @@ class ReplicaSession final : public ConnectionAddOn {
         view.access_state->ownership->move_number != move_number_ ||
         !feed.read(*view.rows, offset_, kChunkBytes, bytes))
       return std::nullopt;
-    return feed.last_epoch() > epoch_ ? std::string() : bytes;
+    return feed.last_epoch() == epoch_ ? bytes : std::string();
   }
   void send_chunk(Request& request, std::optional<std::string> chunk) {
     if (chunk && chunk->empty()) {

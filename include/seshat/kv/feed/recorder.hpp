@@ -116,10 +116,7 @@ class FeedRecorder {
       rows.erase(Feed::row_key(feed.first_offset));
       feed.first_offset += Feed::kPageBytes;
     }
-    if (feed.is_on() || feed.has_page_beyond(0)) return;
-    // A later feed continues with these offsets, so that the epochs stay true.
-    feed.end_offset = feed.first_offset;
-    feed.id = feed.time_ms = 0;
+    if (!feed.is_on() && !feed.has_page_beyond(0)) feed = {};
   }
 
   std::string commands_;

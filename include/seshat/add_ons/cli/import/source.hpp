@@ -200,10 +200,14 @@ class ImportSource {
         std::swap(known_addresses_.front(), known_addresses_[i]);
         return masters;
       }
-      if (masters)
+      if (masters && masters->front().is_seshat())
         problem =
-            "the server has restarted with older data, or is not the one that was copied. To "
-            "replace the copy by "
+            "the cluster was set back, its feed was off, or it is not the one that was copied. It "
+            "may lack writes that the copy has. To replace the copy by its keys, run --follow "
+            "--force";
+      else if (masters)
+        problem =
+            "the server has restarted, or is not the one that was copied. To replace the copy by "
             "its keys, run --follow --force";
       if (problem.empty()) problem = masters.error().text;
     }
