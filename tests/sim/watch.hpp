@@ -334,6 +334,7 @@ inline void NodeWatch::check_read_round(const Asked& asked) const {
 // ---- Writes
 
 // The entry is the client's operation, with the leader's time, version, add-ons and limit for memory.
+// The leader may add a random seed, but replaces none.
 inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation operation) {
   if (index == Index{}) return nullptr;
   check_clock();
@@ -346,6 +347,8 @@ inline raft::Payload NodeWatch::proposed(GroupId group, Index index, Operation o
   if (data && has_scripts(operation.type))
     operation.add_ons = codec::decode_operation(*data)->add_ons;
   if (data) operation.cluster_version = codec::decode_operation(*data)->cluster_version;
+  if (data && operation.random_seed == 0)
+    operation.random_seed = codec::decode_operation(*data)->random_seed;
   must(data && *data == codec::encode(operation), "another entry than proposed", name());
   return data;
 }
