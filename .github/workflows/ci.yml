@@ -28,6 +28,7 @@ jobs:
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/gcc
       - run: make check
 
   nightly:
@@ -46,6 +47,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}  # upgrade-test builds the last release
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/gcc
       - run: make deps
       - run: make ${{ matrix.target }}
 
@@ -70,8 +72,7 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
       - run: apt-get install -y --no-install-recommends debootstrap python3 && git config --global safe.directory "$PWD"
-      - uses: mamba-org/setup-micromamba@v2
-        with: {micromamba-binary-path: /usr/local/bin/micromamba, init-shell: none}
+      - uses: ./.github/actions/gcc
       - run: |
           grep -qx "appVersion: ${GITHUB_REF_NAME#v}" scripts/deploy/chart/Chart.yaml  # the chart installs this tag's image
       - run: make release
