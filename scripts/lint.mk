@@ -1,5 +1,5 @@
 # The rules of `make lint`, which checks only what has changed. The Makefile includes them.
-# `make check` has time only for the short form, SHORT_LINT=1: no clang-tidy, and no check of each header alone.
+# `make check` has time only for the short form, SHORT_LINT=1: no clang-tidy, no header alone, and no two_units.
 
 # Every header comes first, stands alone and may be included twice; those that are made to be copied
 # compile in an empty folder with nothing but the standard library; two files that include everything link.
@@ -10,9 +10,9 @@ H        := build/headers/$(notdir $(lastword $(HEADER_CXX)))
 CHOSEN   := $(if $(SHORT_LINT),,$(HEADERS))
 ALONE    := $(filter-out $(if $(filter yes,$(LUA)),,$(H)/add_ons/script/%),$(CHOSEN:include/seshat/%.hpp=$(H)/%.ok))
 COPIED   := $(COPYABLE:include/seshat/%.hpp=$(H)/copied/%.ok)
-# Without HTTP and Lua. The short form checks such a build together with two_units.
+# Without HTTP and Lua.
 CXX_PLAIN = $(filter-out -DSESHAT_WITH_%,$(CXX_COMMON))
-TWO_UNITS := $(H)/two_units$(if $(SHORT_LINT),-plain)
+TWO_UNITS := $(if $(SHORT_LINT),,$(H)/two_units)
 HEADER_N := $(words $(ALONE) $(COPIED) $(TWO_UNITS))
 
 header-test: $(TWO_UNITS) $(ALONE) $(COPIED)
@@ -35,10 +35,10 @@ $(H)/copied/%.ok: include/seshat/%.hpp $(B)/flags
 	@touch $@
 
 # The object is linked twice on purpose.
-$(TWO_UNITS): tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
+$(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B)/flags | $(GEN_HDRS)
 	@mkdir -p $(@D)
 	@echo "  TWICE $<"
-	@$(HEADER_CXX) $(if $(SHORT_LINT),$(CXX_PLAIN),$(CXX_COMMON)) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
+	@$(HEADER_CXX) $(CXX_COMMON) $(CPPFLAGS) -Werror $(COLOUR) -c $< -o $@.o
 	@$(HEADER_CXX) $(LDFLAGS) tests/headers/main.cpp $@.o $@.o -o $@ $(LINK_LIBS)
 
 -include $(ALONE:.ok=.d)
@@ -48,10 +48,10 @@ $(TWO_UNITS): tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $(B
 # Programs that `make check` does not run. Only clang checks them.
 NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-# In the short form, two_units takes its place. Tests include nearly all of the simulators' drivers.
+# The short form checks it only without HTTP and Lua. Tests include nearly all of the simulators' drivers.
 FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER) $(SQL_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
 CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
-PLAIN_OK := $(if $(SHORT_LINT),,$(if $(CLANGXX),build/lint/plain/src/main.ok))
+PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
 TIDY_OK  := $(if $(SHORT_LINT),,$(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp)))
 
 .PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format

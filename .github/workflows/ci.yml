@@ -38,7 +38,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [nightly-test, asan, tsan, sim, sim-mutants, sim-sql, fuzz, upgrade-test]
+        target: [nightly-test, lint, asan, tsan, sim, sim-mutants, sim-sql, fuzz, upgrade-test]
     container:
       image: debian:12
       options: --privileged --init  # for loop devices, namespaces and control groups
