@@ -15,7 +15,6 @@
 
 Keys have 32 bytes, and values 256 that can't be compressed.
 Exits with 1 if an answer was wrong, or a node used more than its memory.
-docs/performance.md contains results.
 """
 
 import argparse

@@ -10,7 +10,7 @@
 This measures only Seshat, on this machine. Each series changes one thing and keeps everything else. All
 clusters of a series run at the same time, and each round measures them in turn, so that changes in the speed
 of the machine affect all of them. Writes build/bench/scale.json and build/bench/scale.svg.
-Exits with 1 if any answer was wrong. docs/performance.md contains results.
+Exits with 1 if any answer was wrong.
 """
 
 import contextlib
