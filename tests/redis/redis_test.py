@@ -12,8 +12,9 @@ import pytest
 import resp
 from backups import check_restore
 from claims import claim
-from nodes import SESHAT
+from nodes import SESHAT, ask, newest_cluster_version
 from resp import Connection
+from waiting import eventually
 
 from . import recording, script
 from .docs import check_docs
@@ -142,7 +143,10 @@ def test_random(run, options, kind):
 @BOTH_PROTOCOLS
 def test_rules_about_databases_as_in_valkey(run, protocol):
     differences = script.read_differences("differences_valkey.txt")
-    done = script.compare_script([run.redis("valkey-9.1"), run.seshat()], protocol, differences, script.read_script("acl_databases.txt"))
+    ports = [run.redis("valkey-9.1"), run.seshat()]
+    # These rules get TRYAGAIN until a new node has recorded its cluster's version.
+    assert eventually(lambda: f"cluster_version:{newest_cluster_version()}".encode() in ask(ports[1], "INFO", "raft")[1])
+    done = script.compare_script(ports, protocol, differences, script.read_script("acl_databases.txt"))
     claim(not done.wrong and done.lines > 0, f"{done.agreed} of {done.lines} lines agree, {done.documented} differ as documented", done.wrong)
     assert all(one.used for one in differences), "each documented difference must cover a line"
 
