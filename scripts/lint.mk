@@ -1,5 +1,6 @@
 # The rules of `make lint`, which checks only what has changed. The Makefile includes them.
-# `make check` has time only for the short form, SHORT_LINT=1: no clang-tidy, no header alone, and no two_units.
+# `make check` has time only for the short form, SHORT_LINT=1. It skips clang-tidy, the check of each header alone,
+# and the link of two files that include everything.
 
 # Every header comes first, stands alone and may be included twice; those that are made to be copied
 # compile in an empty folder with nothing but the standard library; two files that include everything link.

@@ -25,8 +25,9 @@ PONG = b"+PONG\r\n"
 SIZES = 1000, 1_000_000
 # How many times longer a command may take. The logarithm doubles, and the large keys do not fit into the processor's caches.
 MAX_GROWTH = {"constant": 5, "linear": 5000, "neighbour": 10}
-HANDOFF_US = 300  # a read that may take long moves to another thread
-KNOWN_NEIGHBOURS = {("KEYS none*", "a large database"): 20}  # docs/commands.md gives this factor
+# Known costs have limits of their own, by the line and its heading or neighbour.
+KNOWN_GROWTH = {("KEYS none*", "a large database"): 20,  # a seek for each key, as docs/commands.md says
+                ("GEOSEARCH geo FROMMEMBER m{i} BYRADIUS 9000 km COUNT 5 ANY", "constant"): 10}  # a large area moves it to another thread
 GROUPS = "bitmap", "geo", "hash", "hyperloglog", "keyspace", "list", "set", "sortedset", "stream", "string"
 # The beginning of a command, and its words for the element number {i}.
 FILLS = {"HSET hash": "m{i} 1", "HSETEX expiring EX 99999 FIELDS 1000": "m{i} 1", "RPUSH list": "m{i}", "SADD set": "m{i}", "ZADD zset": "{i} m{i}",
@@ -134,13 +135,11 @@ def main(parser):
         for heading, line in (each for each in lines() if re.search(options.only, each[1])):
             try:
                 small, large = (median_us(client, line, size, numbers[size]) for size, client in clients.items())
-                is_cliff, result = large > MAX_GROWTH.get(heading, 0) * small + HANDOFF_US, f"{small:8.0f} us {large:10.0f} us {large / small:8.1f} times"
+                limit = KNOWN_GROWTH.get((line, heading), MAX_GROWTH.get(heading, 0))
+                is_cliff, result = large > limit * small, f"{small:8.0f} us {large:10.0f} us {large / small:8.1f} times"
                 for name, (client, before) in others.items():
-                    limit = KNOWN_NEIGHBOURS.get((line, name), MAX_GROWTH["neighbour"])
-                    growth = median_us(client, line, SIZES[0], numbers[name], before) / small
-                    if growth > limit:  # a cliff stays, but a compaction passes
-                        growth = median_us(client, line, SIZES[0], numbers[name], before) / small
-                    if growth > limit:
+                    limit = KNOWN_GROWTH.get((line, name), MAX_GROWTH["neighbour"])
+                    if (growth := median_us(client, line, SIZES[0], numbers[name], before) / small) > limit:
                         is_cliff, result = True, f"{result}; {growth:.1f} times beside {name}"
             except RuntimeError as error:
                 is_cliff, result = True, error
