@@ -14,7 +14,7 @@ from nodes import HOST
 from resp import Connection, plain
 from waiting import eventually
 
-from ..apps.packages import MODULES, PACKAGES, what_is_missing
+from ..apps.packages import MODULES, PACKAGES, install_all, what_is_missing
 from ..fuzz.nodes.inputs import Inputs, fill
 from ..redis.random_bits import BitGenerator
 from ..redis.random_collections import CollectionGenerator, LatestGenerator
@@ -129,6 +129,7 @@ def test_counters_stay_exact_during_kills(start_cluster, start_replica, options,
 
 
 def test_copies_equal_the_cluster_after_bullmq(start_cluster, start_replica, folder):
+    install_all()
     if why := what_is_missing(PACKAGES["bullmq"]):
         pytest.skip(why)
     cluster = start_cluster(1, "--applications")
