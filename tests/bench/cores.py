@@ -2,6 +2,7 @@
 
 One node with four shards gets eight pipelines of 64 requests. The serial time is the CPU time of the event loop, which
 every request passes. The last column estimates the speed with eight cores; on such a machine, the first one measures it.
+`scripts/bench cores` repeats this with node.parallel_apply, which is off by default on two cores.
 """
 
 import contextlib
@@ -37,11 +38,12 @@ def measure(node, settings, command):
     return figures["per_second"], (loop_cpu_us(node) - before) / figures["operations"], figures["server_cpu_us"]
 
 
-def run(settings, threads=2):
-    print(f"\none node with {SHARDS} shards and node.threads = {threads}", flush=True)
+def run(settings, *flags):
+    flags = "--applications", f"--cluster.shards={SHARDS}", "--node.threads=2", *flags
+    print("\none node with", *flags, flush=True)
     print(f"  {'':8}{'a second':>10}{'serial us':>11}{'total us':>10}{f'with {CORES} cores':>14}")
     node = ShardedNode(OUTPUT / "data")
-    node.flags = "--applications", f"--cluster.shards={SHARDS}", f"--node.threads={threads}"
+    node.flags = flags
     with node:
         with contextlib.closing(Connection(node.port)) as client:
             limiter = plain(client.call("SCRIPT", "LOAD", LIMITER))
@@ -55,7 +57,7 @@ def run(settings, threads=2):
 def main(parser):
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2, help="of each measurement")
-    parser.add_argument("--threads", type=int, default=2, help="node.threads; with 1, the event loop applies all short entries")
     parser.set_defaults(keys=10000, value_size=256, warm_up=0)
     settings = parser.parse_args()
-    run(settings, settings.threads)
+    run(settings)
+    run(settings, "--node.parallel_apply=true")

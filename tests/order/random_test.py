@@ -18,7 +18,7 @@ VARIANTS = {  # nodes, shards, flags, faults
     "failovers": (3, 1, APPLICATIONS, FAILOVERS),
     "stable_shards": (3, 3, STRICT, ()),
     "moving_shards": (3, 3, STRICT, ALL_FAULTS),
-    "parallel_shards": (3, 3, (*STRICT, "--node.threads=2"), ALL_FAULTS),
+    "parallel_shards": (3, 3, (*STRICT, "--node.threads=2", "--node.parallel_apply=true"), ALL_FAULTS),
     "five_nodes": (5, 3, STRICT, ALL_FAULTS),
     "per_shard": (3, 3, NO_PROFILE, ALL_FAULTS),
 }

@@ -1,5 +1,7 @@
-"""Busy shards apply their writes on their own threads, if the node has more than one (docs/concurrency.md)."""
+"""Busy shards apply their writes on their own threads, if node.parallel_apply is on (docs/concurrency.md)."""
 
+import contextlib
+import os
 import re
 import select
 from pathlib import Path
@@ -12,6 +14,7 @@ from resp import Connection
 from .cluster import keys_of_shards
 
 SCRIPT = "for i = 1, 2000 do end return redis.call('INCR', KEYS[1])"
+PARALLEL = ["--applications", "--node.threads=2", "--node.parallel_apply=true"]
 
 
 def applier_share(node, work):
@@ -28,9 +31,21 @@ def applier_share(node, work):
     return appliers_ns / (appliers_ns + loop_ns)
 
 
-@pytest.mark.parametrize("threads", [1, 2])
-def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster, threads):
-    cluster, keys = start_cluster(4, 1, ["--applications", f"--node.threads={threads}"]), keys_of_shards(4)
+@contextlib.contextmanager
+def at_most_two_cores():
+    """Processes that start meanwhile inherit the limit."""
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, sorted(cores)[:2])
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
+
+
+@pytest.mark.parametrize("flags", [PARALLEL, ["--applications", "--node.threads=2"]], ids=["on", "default"])
+def test_only_a_busy_node_with_parallel_apply_applies_in_parallel(start_cluster, flags):
+    with at_most_two_cores():
+        cluster, keys = start_cluster(4, 1, flags), keys_of_shards(4)
     cluster.await_writes(keys)
     [node] = cluster.running()
     client, calls = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys]
@@ -38,13 +53,13 @@ def test_only_a_busy_node_with_several_threads_applies_in_parallel(start_cluster
     assert applier_share(node, lambda: [client.call(*call) for call in calls * 100]) < 0.1
     assert applier_share(node, lambda: [client.read_all([call] * 16) for call in calls * 250]) < 0.3  # one shard is busy at a time
     share = applier_share(node, lambda: [client.read_all(calls * 16) for _ in range(100)])
-    assert share > 0.3 if threads > 1 else share < 0.1
+    assert share > 0.3 if flags is PARALLEL else share < 0.1
     assert [int(ask(node.port, "GET", key)[1]) for key in keys] == [5710] * 4
 
 
 def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_cluster):
     """At most four shards apply slow entries at once."""
-    cluster, keys = start_cluster(7, 1, ["--applications", "--node.threads=2"]), keys_of_shards(7)
+    cluster, keys = start_cluster(7, 1, PARALLEL), keys_of_shards(7)
     cluster.await_writes(keys)
     [node] = cluster.running()
     bystander, batch = Connection(node.port), [("EVAL", SCRIPT, 1, key) for key in keys[5:]] * 16
@@ -59,7 +74,7 @@ def test_a_quick_batch_does_not_wait_for_the_slow_scripts_of_other_shards(start_
 
 
 def test_many_busy_shards_do_not_each_keep_the_compiled_scripts(start_cluster):
-    cluster, keys = start_cluster(16, 1, ["--applications", "--node.threads=2", "--storage.memory_mb=256"]), keys_of_shards(16)
+    cluster, keys = start_cluster(16, 1, [*PARALLEL, "--storage.memory_mb=256"]), keys_of_shards(16)
     cluster.await_writes(keys)
     [node] = cluster.running()
     client = Connection(node.port)

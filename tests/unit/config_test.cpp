@@ -305,8 +305,9 @@ TEST_CASE("short flags set their keys; --flag value and --flag=value are the sam
   const auto line = seshat::load_config(apart, {});
   REQUIRE(line.action == Action::kRun);
   CHECK(line.config == seshat::load_config(joined, {}).config);
-  const Config::Node expected = {
-      2, "h:1", "127.0.0.1:2", "/d", "h:3", "h:4", default_thread_count(), {}, ""};
+  const Config::Node expected = {2,     "h:1", "127.0.0.1:2",          "/d",
+                                 "h:3", "h:4", default_thread_count(), Config{}.node.parallel_apply,
+                                 {},    ""};
   CHECK(line.config.node == expected);
   CHECK(line.config.log.level == seshat::LogLevel::kDebug);
 }

@@ -257,6 +257,8 @@ inline constexpr auto kSettingDefinitions = std::to_array<SettingDefinition>({
     define_integer<&Config::Node::threads>("node.threads", 1, kMaxThreads, "threads",
                                            "threads for client sockets; one also executes commands",
                                            "--threads"),
+    define_setting<&Config::Node::parallel_apply>(
+        "node.parallel_apply", "further threads apply the writes of several busy shards"),
     define_setting<&Config::Node::profile, kProfileNames>(
         "node.profile", "larger keys and values, and each node is a standalone server"),
     define_optional_text<&Config::Node::zone>("node.zone",

@@ -25,13 +25,18 @@
 
 namespace seshat {
 
+// Returns how many cores the process may use.
+[[nodiscard]] inline std::uint64_t usable_core_count() {
+  static const std::uint64_t core_count =
+      cores_within_cgroup_quota(std::thread::hardware_concurrency());
+  return core_count;
+}
+
 // Returns the default of node.threads: one per core that the process may use, up to four. Additional
 // threads rarely help, because a single thread routes all commands. With two cores the default is 1,
 // which leaves room for storage and replication (docs/concurrency.md).
 [[nodiscard]] inline std::uint64_t default_thread_count() {
-  static const std::uint64_t core_count =
-      cores_within_cgroup_quota(std::thread::hardware_concurrency());
-  return core_count <= 2 ? 1 : std::min<std::uint64_t>(core_count, 4);
+  return usable_core_count() <= 2 ? 1 : std::min<std::uint64_t>(usable_core_count(), 4);
 }
 
 inline constexpr std::uint32_t kDefaultLeaderPriority = 50;
@@ -61,7 +66,8 @@ struct Config {
     std::string advertise_addr;         // address that peers connect to; empty: no peer port
     std::string advertise_client_addr;  // address for client redirects; always set after loading
     std::uint64_t threads = default_thread_count();
-    Profile profile = Profile::kDefault;  // a preset of defaults (config/profile.hpp)
+    bool parallel_apply = usable_core_count() > 2;  // it costs CPU time, so it needs free cores
+    Profile profile = Profile::kDefault;            // a preset of defaults (config/profile.hpp)
     std::string zone;  // failure domain, such as a rack; empty: this node is its own zone
     std::uint64_t leader_priority = kDefaultLeaderPriority;
     // Whether advertise_addr was derived from the host name. Users can't set this field.

@@ -362,7 +362,8 @@ inline StoreOptions store_options_from_config(const Config& config) {
   options.key_lookup_thread_count =
       reader_thread_count(config.storage.memory_mb, config.limits.max_value_size_bytes);
   options.max_open_files = open_file_budget(config).store_files;
-  options.quick_apply_thread_count = config.node.threads > 1 ? config.node.threads : 0;
+  options.quick_apply_thread_count =
+      config.node.parallel_apply && config.node.threads > 1 ? config.node.threads : 0;
   options.min_free_disk_mb = config.limits.min_free_disk_mb;
   return options;
 }

@@ -135,7 +135,8 @@ inline void append_subcommands_section(std::string& out) {
 // Returns whether the default of a setting is computed from the machine at startup. The manual must
 // not print such a default, because the printed value would fit only the build machine.
 inline bool default_depends_on_machine(const config::SettingDefinition& setting) {
-  return setting.section() == "storage" || setting.path == "node.threads";
+  return setting.section() == "storage" || setting.path == "node.threads" ||
+         setting.path == "node.parallel_apply";
 }
 
 inline std::string default_value_text(const config::SettingDefinition& setting) {
