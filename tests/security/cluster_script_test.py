@@ -1,7 +1,8 @@
-"""`make cluster` with a password."""
+"""`make cluster` with a password, and with old data."""
 
 import os
 import signal
+import subprocess
 from pathlib import Path
 
 from nodes import SESHAT, Process, ask
@@ -21,3 +22,12 @@ def test_the_script_uses_the_password_of_the_environment(folder):
             assert ask(port, "GET", "key")[1].startswith(b"NOAUTH")
         finally:
             script.stop(signal.SIGTERM)  # it stops its node
+
+
+def test_the_script_names_the_command_that_continues_an_old_cluster(folder):
+    for number in 1, 2, 3:
+        (folder / f"node-{number}").mkdir()
+    (folder / "node-1.toml").write_text('profile = "applications"\nshards = 4\n[sql]\n')
+    command = [SCRIPT, "--binary", SESHAT, "--data-dir", folder, "--client-port", free_port(), "--peer-port", free_port()]
+    refusal = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=False)
+    assert "make cluster SHARDS=4 APPLICATIONS=1 SQL=1\n" in refusal.stderr
