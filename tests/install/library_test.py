@@ -165,6 +165,11 @@ def test_export_has_the_generated_page_and_names_the_optional_libraries(build):
     assert set(re.findall(r"-DSESHAT_WITH_(\w+)", printed)) == {"HTTP", "LUA"}
 
 
+def test_the_service_is_exported_without_nanopb(build):
+    make("export", "PART=service", f"DEST={build / 'service'}", f"GEN={build / 'gen'}", "NANOPB=")
+    assert list((build / "service").rglob("service.hpp")) and not (build / "gen").exists()
+
+
 def test_export_says_what_is_wrong(build):
     build.write_text("a file, not a folder")
     for part, folder, expected in (("resp", build, f"cannot write {build}"), ("nothing", build, "there is no part")):
