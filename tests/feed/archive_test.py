@@ -133,6 +133,15 @@ def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_
         assert copy("DBSIZE") == 102
 
 
+def test_an_archiver_says_when_it_works_again(start_cluster, folder):
+    [node] = start_cluster(1).running()
+    with Archiver(folder, [node]) as archiver:
+        node.kill()
+        assert eventually(lambda: f":{node.port}" in archiver.log.read_text().splitlines()[-1], 30), archiver.end_of_log()
+        node.start()
+        assert eventually(lambda: archiver.log.read_text().endswith("the archive of the feed is up to date\n"), 30), archiver.end_of_log()
+
+
 @pytest.mark.parametrize("harm", [lambda files: files[-1].write_bytes(b"seshat"), lambda files: shutil.rmtree(files[0].parent)], ids=["damaged", "lost"])
 def test_an_archiver_that_cannot_continue_its_files_raises_the_alert_also_in_a_standby(start_cluster, folder, harm):
     cluster = start_cluster(1)

@@ -90,7 +90,7 @@ class FeedShipment {
     if (!has_stored_file_ && !is_other_history_)
       (void)call_any_node({"SESHAT.ARCHIVE", "DONE", std::to_string(Feed::kNotArchivedYet), "0"});
   }
-  // Prints a problem, but the same one only once a minute.
+  // Prints a message, but the same one only once a minute.
   void report(const std::string& problem) {
     if (std::exchange(last_problem_, problem) == problem && detail::SteadyClock::now() < repeat_at_)
       return;
@@ -494,6 +494,7 @@ class FeedShipper {
     // Each file costs a request, and a restore must open it.
     const std::chrono::seconds interval(backup::is_url(options_.positional_argument) ? 2 : 1);
     std::optional<FeedShipment> shipment;
+    bool is_failing = false;
     for (std::unique_lock lock(mutex_); !is_stopping_;) {
       if (cluster_suffix_.empty()) {
         changed_.wait(lock);
@@ -509,6 +510,9 @@ class FeedShipper {
       if (!has_backlog) {
         shipment->report(has_backlog.error().text);
         shipment->report_if_not_begun();
+        is_failing = true;
+      } else if (!*has_backlog && std::exchange(is_failing, false)) {
+        shipment->report("the archive of the feed is up to date");
       }
       lock.lock();
       if (shipment->cluster_suffix() == cluster_suffix_) status_ = shipment->status();
