@@ -8,11 +8,9 @@
 #include <memory>
 
 #include "golden_log.hpp"
+#include "seshat/add_ons.hpp"
 #include "seshat/format/snapshot_rows.hpp"
 #include "seshat/store/options.hpp"
-#if __has_include("seshat/add_ons.hpp")  // since 2.0
-#include "seshat/add_ons.hpp"
-#endif
 
 namespace seshat::tests {
 namespace {
@@ -43,10 +41,7 @@ void record(const std::string& folder, GroupId group, std::string& out) {
 }  // namespace seshat::tests
 
 int main(int argc, char** argv) {
-#ifdef SESHAT_ADD_ONS_HPP
-  seshat::install_add_ons(
-      {seshat::add_ons::types(), seshat::add_ons::script(), seshat::add_ons::import()});
-#endif
+  seshat::install_add_ons(seshat::add_ons::all());
   std::string rows;
   for (int i = 2; i < argc; ++i) seshat::tests::record(argv[1], {std::stoull(argv[i])}, rows);
   std::string packed(ZSTD_compressBound(rows.size()), '\0');

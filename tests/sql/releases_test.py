@@ -15,6 +15,7 @@ import pytest
 from nodes import newest_cluster_version
 from resp import Connection, plain
 
+from ..feed.conftest import Archiver, await_archive
 from .basics_test import contains, refusal, same
 from .cluster import ADMIN, HOST, SESHAT, WITH_ADMIN, Cluster, postgres_dir, require
 from .copies_test import CALM, Writer, restart
@@ -23,7 +24,7 @@ from .users_test import PASSWORD
 LAST_RELEASE = os.environ.get("SESHAT_LAST_RELEASE")
 needs_last_release = pytest.mark.skipif(not LAST_RELEASE, reason="run it with `make upgrade-test`")
 COMPAT = Path(__file__).resolve().parents[1] / "compat"
-RELEASES = ["1.0.0", "1.1.0", "1.2.0"]
+RELEASES = ["1.0.0", "1.1.0", "1.2.0", "2.0.0"]
 UPGRADED_RELEASES = RELEASES[2:]  # this program starts on their data
 BACKUPS_WITH_SQL = RELEASES[:2]  # SQL adds 7 MB, so add a release only if it changes that part of the format
 SEPARATE = b"a string with a row of its own" * 200
@@ -53,6 +54,14 @@ KEYS = [
     ("SELECT 3", "SELECT 3", "OK"),
     ("SET string three", "GET string", "three"),
 ]  # fmt: skip
+# The same, since 2.0.
+RULES = [
+    ("SESHAT.BUDGET SET 3 1mb noeviction", "SESHAT.BUDGET LIST", [[3, 1 << 20, "noeviction"]]),
+    ("SESHAT.EVENTS SET 3 ended g 100", "SESHAT.EVENTS LIST", [[3, "ended", "g", 100]]),
+    ("SELECT 3", "SELECT 3", "OK"),
+    ("SET deleted 1", "EXISTS deleted", 0),
+    ("DEL deleted", "XLEN ended", 1),
+]
 
 
 def replies(node, commands):
@@ -79,6 +88,10 @@ def check_keys(node):
     same(len(node.redis("SESHAT.SHARDS")), 4)
 
 
+def check_rules(node):
+    same([plain(reply) for reply in replies(node, [read for _, read, _ in RULES])], [reply for _, _, reply in RULES])
+
+
 def check(cluster):
     node = cluster.await_healthy()
     check_keys(node)
@@ -91,7 +104,7 @@ def check(cluster):
 
 
 def keep_data():
-    """Writes the data of this release after kill -9, and a backup, to tests/compat."""
+    """Writes the data of this release after kill -9, a backup, and an archive of the feed, to tests/compat."""
     version = subprocess.check_output([SESHAT, "--version"], text=True).split()[1]
     archive = COMPAT / f"{version}.tar.xz"
     assert not archive.exists(), f"{archive} exists, and the archive of a release is never replaced"
@@ -101,6 +114,9 @@ def keep_data():
         same(node.redis("SETRANGE", "paged", 50_000, "end"), 50_003)
         same(node.redis("SET", "separate", SEPARATE), b"OK")
         same(node.redis("CONFIG", "SET", "notify-keyspace-events", "xE"), b"OK")
+        with Archiver(cluster.directory, [node], "--without-sql", to=node.disk / "archive"):  # only its feed has the rules
+            same([reply for reply in replies(node, [write for write, _, _ in RULES]) if reply[0] == "-"], [])
+            await_archive(node, lambda: None)
         done(node.seshat("compact"))  # writes a blob file
         same(node.redis("SET", "unflushed", SEPARATE), b"OK")
         done(node.seshat("backup", node.disk / "backup", "--without-sql"))
@@ -118,9 +134,9 @@ def unpack(release, node):
     return f"(PostgreSQL) {major}." in subprocess.check_output([postgres_dir() / "postgres", "--version"], text=True)
 
 
-def restore(node, has_sql):
+def restore(node, has_sql, source="backup", *flags):
     node.lose_disk()
-    done(subprocess.run([SESHAT, "restore", node.disk / "backup", "--data-dir", node.data, *["--without-sql"] * (not has_sql)],
+    done(subprocess.run([SESHAT, "restore", node.disk / source, "--data-dir", node.data, *flags, *["--without-sql"] * (not has_sql)],
                         capture_output=True, text=True, check=False))  # fmt: skip
     node.start()
 
@@ -156,6 +172,12 @@ def test_data_of_releases(release):
                 same(node.redis("GET", "paged"), bytes(50_000) + b"end")
             if release != "1.0.0":  # a backup of 1.0 has no users
                 same(node.redis("AUTH", "ann", "secret"), b"OK")
+            if release in RELEASES[3:]:
+                check_rules(node)
+        if release in RELEASES[3:]:
+            restore(node, False, "archive", "--until", "latest")
+            check_keys(node)
+            check_rules(node)
     if not has_sql:
         print(f"    only the keys of {release} were checked: its tables need another major version of PostgreSQL")
 

@@ -1204,8 +1204,9 @@ TEST_CASE("the defaults that seshat.toml.example shows load without a word and a
 }
 
 TEST_CASE("every setting of a release is still accepted, with its default of that release") {
-  const std::string text = read_example(
-      GENERATE("tests/compat/1.0.0.toml", "tests/compat/1.1.0.toml", "tests/compat/1.2.0.toml"));
+  const std::string text =
+      read_example(GENERATE("tests/compat/1.0.0.toml", "tests/compat/1.1.0.toml",
+                            "tests/compat/1.2.0.toml", "tests/compat/2.0.0.toml"));
   CHECK(lines_of(load(text).problems).empty());
   std::istringstream lines(text);
   std::string section;

@@ -42,6 +42,7 @@ const std::map<std::string, std::uint64_t> kSchemas = {
     {"1.0.0", 0x7b71ce606ee3f3a2},
     {"1.1.0", 0x92586b0af7021971},
     {"1.2.0", 0x337c5b6537e8b113},
+    {"2.0.0", 0xb22c03733ad6be3c},
 };
 
 }  // namespace

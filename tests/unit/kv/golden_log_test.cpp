@@ -16,7 +16,7 @@ namespace seshat::golden_log_test {
 namespace {
 
 // Commands must name a later version, unless its log has them.
-constexpr ClusterVersion kLastRelease = ClusterVersion::k1_2;
+constexpr ClusterVersion kLastRelease = ClusterVersion::k2_0;
 
 struct Recorded {
   raft::Entry entry;
