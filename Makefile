@@ -472,7 +472,7 @@ uninstall:
 	@$(INSTALL) remove
 
 # Copy a part with everything it includes: PART=raft|store|kv|... DEST=folder.
-export: $(if $(filter $(COPYABLE) %/service.hpp,include/seshat/$(PART).hpp),,$(GEN_HDRS))
+export: $(if $(filter $(COPYABLE) include/seshat/service.hpp,include/seshat/$(PART).hpp),,$(GEN_HDRS))
 	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
 
 # Write raft, resp and slots into one header: DEST=build/seshat_core.hpp. PART=service adds service.hpp.
