@@ -30,4 +30,5 @@ def test_the_script_names_the_command_that_continues_an_old_cluster(folder):
     (folder / "node-1.toml").write_text('profile = "applications"\nshards = 4\n[sql]\n')
     command = [SCRIPT, "--binary", SESHAT, "--data-dir", folder, "--client-port", free_port(), "--peer-port", free_port()]
     refusal = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=False)
-    assert "make cluster SHARDS=4 APPLICATIONS=1 SQL=1\n" in refusal.stderr
+    assert f"make cluster SHARDS=4 APPLICATIONS=1 SQL=1 ARGS='--data-dir {folder}'\n" in refusal.stderr
+    assert f"make cluster ARGS='--fresh --data-dir {folder}'\n" in refusal.stderr
