@@ -2,13 +2,14 @@
 
 import contextlib
 import itertools
+import re
 import shutil
 import signal
 import time
 
 import pytest
 from backups import contents, done, refused, seshat
-from nodes import HOST, Node, await_writer
+from nodes import HOST, Node, ask, await_writer
 from waiting import eventually
 
 from ..backup.buckets_test import Storage
@@ -139,7 +140,26 @@ def test_an_archiver_says_when_it_works_again(start_cluster, folder):
         node.kill()
         assert eventually(lambda: f":{node.port}" in archiver.log.read_text().splitlines()[-1], 30), archiver.end_of_log()
         node.start()
-        assert eventually(lambda: archiver.log.read_text().endswith("the archive of the feed is up to date\n"), 30), archiver.end_of_log()
+        assert eventually(lambda: archiver.log.read_text().endswith("new changes are being archived\n"), 30), archiver.end_of_log()
+
+
+@pytest.mark.parametrize("failure", ["can't be created", "could not record"])
+def test_an_archiver_does_not_repeat_a_lasting_failure(start_cluster, folder, failure):
+    cluster = start_cluster(1)
+    keys = cluster.database(0)
+    requests = lambda: int(re.search(rb"cmdstat_seshat.archive:calls=(\d+)", ask(cluster.running()[0].port, "INFO", "commandstats")[1])[1])  # noqa: E731
+    with Archiver(folder, cluster.running()) as archiver:
+        if failure == "could not record":
+            keys("ACL", "SETUSER", "default", "-seshat.archive", "+seshat.archive|shards", "+seshat.archive|read")
+        else:
+            feed = archiver.files()[0].parent
+            feed.rename(folder / "away")
+            feed.touch()
+        for _ in range(2):
+            keys("INCR", "clock")
+            goal = requests() + 6  # three rounds
+            assert eventually(lambda goal=goal: requests() >= goal, 30)
+        assert archiver.log.read_text().count(failure) == 1, archiver.end_of_log()
 
 
 @pytest.mark.parametrize("harm", [lambda files: files[-1].write_bytes(b"seshat"), lambda files: shutil.rmtree(files[0].parent)], ids=["damaged", "lost"])

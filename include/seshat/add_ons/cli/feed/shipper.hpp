@@ -90,9 +90,11 @@ class FeedShipment {
     if (!has_stored_file_ && !is_other_history_)
       (void)call_any_node({"SESHAT.ARCHIVE", "DONE", std::to_string(Feed::kNotArchivedYet), "0"});
   }
-  // Prints a message, but the same one only once a minute.
+  // Prints a message, but the same one only once a minute. Its numbers, such as a file's, may differ.
   void report(const std::string& problem) {
-    if (std::exchange(last_problem_, problem) == problem && detail::SteadyClock::now() < repeat_at_)
+    std::string words = problem;
+    std::erase_if(words, [](char c) { return c >= '0' && c <= '9'; });
+    if (std::exchange(last_problem_, words) == words && detail::SteadyClock::now() < repeat_at_)
       return;
     repeat_at_ = detail::deadline_after_ms(60'000);
     err_ << "seshat: " + escape_control_characters(problem) + "\n" << std::flush;
@@ -506,13 +508,14 @@ class FeedShipper {
       const std::uint64_t lost_file = lost_file_;
       const auto next_round_at = detail::SteadyClock::now() + interval;
       lock.unlock();
+      const std::uint64_t last_file = shipment->status().last_file;
       const Result<bool> has_backlog = shipment->ship(addresses, lost_file);
       if (!has_backlog) {
         shipment->report(has_backlog.error().text);
         shipment->report_if_not_begun();
         is_failing = true;
-      } else if (!*has_backlog && std::exchange(is_failing, false)) {
-        shipment->report("the archive of the feed is up to date");
+      } else if (shipment->status().last_file != last_file && std::exchange(is_failing, false)) {
+        shipment->report("new changes are being archived");
       }
       lock.lock();
       if (shipment->cluster_suffix() == cluster_suffix_) status_ = shipment->status();
