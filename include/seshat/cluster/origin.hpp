@@ -162,9 +162,10 @@ inline std::string shard_count_mismatch_text(const StoredBootstrapState& stored,
                                              const BootstrapSettings& settings) {
   const std::string setting_text = "cluster.shards = " + std::to_string(settings.shards);
   if (stored.belongs_to_cluster()) {
-    return setting_text + " is ignored, because this cluster was created with " +
-           format_shard_count(stored.bootstrap_shard_count) +
-           ". To change that, use seshat reshard";
+    // The first number would mislead, because a reshard or a restore may have changed it.
+    return setting_text +
+           " is ignored, because it counts only for a new cluster. You can remove it. "
+           "`seshat shards` lists the shards, and `seshat reshard` changes them";
   }
   return setting_text + " contradicts how this node was first started: with " +
          format_shard_count(stored.bootstrap_shard_count) +
