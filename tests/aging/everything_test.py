@@ -134,7 +134,9 @@ def sample(nodes):
     process = Path(f"/proc/{nodes[0].process.pid}")
     status = dict(line.split()[:2] for line in (process / "status").read_text().splitlines() if len(line.split()) > 1)
     return {"time": time.time(), "memory_mb": int(status["RssAnon:"]) // 1024, "files": len(os.listdir(process / "fd")),
-            "threads": int(status["Threads:"]), "disk_mb": max(map(used_bytes, nodes)) // MB}  # fmt: skip
+            "threads": int(status["Threads:"]), "disk_mb": max(map(used_bytes, nodes)) // MB,
+            **{f"{folder} of node {number}": used_bytes(node, folder) // MB
+               for number, node in enumerate(nodes, 1) for folder in ("rocksdb", "sql", "sql/data/pg_wal")}}  # fmt: skip
 
 
 def find_growth(samples):

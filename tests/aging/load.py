@@ -29,10 +29,10 @@ def cpu_seconds(node):
     return measured.cpu_seconds(node.process.pid)
 
 
-def used_bytes(node):
+def used_bytes(node, subfolder=""):
     """The disk space of its data directory, including what files have reserved."""
     total = 0
-    for folder, _, names in os.walk(node.data):
+    for folder, _, names in os.walk(f"{node.data}/{subfolder}"):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
                 total += os.stat(f"{folder}/{name}").st_blocks * 512
