@@ -162,7 +162,7 @@ inline std::string shard_count_mismatch_text(const StoredBootstrapState& stored,
                                              const BootstrapSettings& settings) {
   const std::string setting_text = "cluster.shards = " + std::to_string(settings.shards);
   if (stored.belongs_to_cluster()) {
-    // The first number would mislead, because a reshard or a restore may have changed it.
+    // The text names no number of shards, because a reshard or a restore may have changed it.
     return setting_text +
            " is ignored, because it counts only for a new cluster. You can remove it. "
            "`seshat shards` lists the shards, and `seshat reshard` changes them";
