@@ -102,6 +102,11 @@ class MemoryDisk final : public rocksdb::FileSystem {
     file->data = file->durable = content;
     state_->names.files[path] = state_->durable_names.files[path] = file;
   }
+  // Unlike set_content(), this also changes the file for those who have it open.
+  void overwrite(const std::string& path, const std::string& content) {
+    const std::lock_guard lock(state_->mutex);
+    state_->names.files.at(path)->data = content;
+  }
   void remove(const std::string& path) {
     const std::lock_guard lock(state_->mutex);
     state_->names.files.erase(path);

@@ -9,7 +9,9 @@
 //   empty WALs     RocksDB deletes old WALs only after a flush. A node that has written nothing
 //                  never flushes, so its old WALs stay.
 //
-// Threads: the one that opens the database. Both functions block on the disk.
+// The log of a quiet shard also gets small tables while the node runs, so the compactor merges them.
+//
+// Threads: the one that opens the database, and the compactor. Both functions block on the disk.
 #ifndef SESHAT_STORE_LEFTOVERS_HPP
 #define SESHAT_STORE_LEFTOVERS_HPP
 
@@ -42,8 +44,7 @@ namespace seshat {
 }
 
 // Merges small tables that are next to each other in a level. The merge is quick, because large
-// tables are not rewritten. Tables that RocksDB is compacting right now are left until the next
-// node start.
+// tables are not rewritten. Tables that RocksDB is compacting right now are left to the next call.
 inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
   constexpr std::uint64_t kSmallTableBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;

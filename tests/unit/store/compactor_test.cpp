@@ -386,6 +386,38 @@ TEST_CASE("tombstones are compacted when scans have wasted enough time on them",
   CHECK(rows.estimate().tombstone_count == 0);
 }
 
+TEST_CASE("the tiny tables of a quiet log are merged, and damage in them ends nothing", "[store]") {
+  const bool is_damaged = GENERATE(false, true);
+  Rows rows;
+  rocksdb::DB& db = rows.database.db();
+  rocksdb::ColumnFamilyHandle* log = rows.database.column_families_of(kData).log_column_family;
+  const auto key = [](std::uint64_t index) { return store_detail::log_key(Index{index}); };
+  constexpr std::uint64_t kFlushes = 40;
+  for (std::uint64_t index = 1; index <= kFlushes; ++index) {
+    REQUIRE(db.Put({}, log, key(index).slice(), "an entry").ok());
+    REQUIRE(db.Flush({}, log).ok());
+  }
+  rocksdb::ColumnFamilyMetaData tables;
+  REQUIRE(eventually([&] {
+    db.GetColumnFamilyMetaData(log, &tables);
+    return tables.levels.front().files.size() < 4;
+  }));
+  REQUIRE(tables.file_count == kFlushes);
+  if (is_damaged) {
+    const std::string path = "/data/rocksdb" + tables.levels.back().files.front().name;
+    std::string content = rows.disk.content(path);
+    content[5] ^= 1;
+    rows.disk.overwrite(path, content);
+  }
+  rows.compactor.run_compaction_round();
+  db.GetColumnFamilyMetaData(log, &tables);
+  CHECK((is_damaged ? tables.file_count == kFlushes : tables.file_count <= 4));
+  CHECK(db.Put({}, log, key(kFlushes + 1).slice(), "an entry").ok());
+  std::string value;
+  for (std::uint64_t index = 1; index <= kFlushes && !is_damaged; ++index)
+    CHECK(db.Get({}, log, key(index).slice(), &value).ok());
+}
+
 TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
   constexpr int kKeys = 10'000;
   const Rows rows;

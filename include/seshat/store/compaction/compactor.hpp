@@ -117,6 +117,7 @@ class StoreCompactor {
     database_.disk_space().measure_free_space();
     begin_requested_compactions();
     if (Clock::now() >= next_dead_bytes_estimate_at_) begin_needed_full_compactions();
+    if (Clock::now() >= next_log_merge_at_) merge_small_log_tables();
     bool has_run_step = false;
     bool are_full_compactions_done = true;
     for (StoreGroup& group : groups_) {
@@ -299,6 +300,13 @@ class StoreCompactor {
     return store_detail::target_file_bytes(total_data_bytes);
   }
 
+  // A busy shard makes RocksDB flush the logs of quiet shards, too. Each flush adds a tiny table.
+  void merge_small_log_tables() {
+    next_log_merge_at_ = Clock::now() + std::chrono::seconds(10);
+    if (database_.disk_space().is_below_reserve()) return;
+    for (const StoreGroup& group : groups_) database_.merge_small_log_tables(group.id);
+  }
+
   // ---- Dead bytes
 
   // A view of any group keeps old rows of all groups, because they share one RocksDB.
@@ -439,6 +447,7 @@ class StoreCompactor {
   Clock::time_point last_data_change_at_;
   Clock::time_point last_dead_bytes_estimate_at_;
   Clock::time_point next_dead_bytes_estimate_at_;
+  Clock::time_point next_log_merge_at_;
 
   std::mutex requests_mutex_;  // guards compact_all_callbacks_
   // Callbacks of pending compact_all() calls; bounded by the number of client requests.
