@@ -187,7 +187,7 @@ CHECK_STAGES := check-build check-alone check-processes check-units lint
 .PHONY: check-unit-programs check-build check-alone check-processes check-units
 check-build: $(EXAMPLES) $(B)/relay $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
 check-alone:
-	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m alone)
+	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m 'alone and not nightly')
 check-processes: TEST := ~[alone]~[quick]~[.]
 check-processes:
 	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget/budget_test.py::test_a_request $(call of_programs,$(CLUSTER_BIN)) \

@@ -118,6 +118,7 @@ def test_a_paused_node_serves_reads_and_returns_when_the_leader_dies(start):
     assert eventually(lambda: ask(other.port, "GET", "key") == ("$", b"last"), 60, 0.1)
 
 
+@pytest.mark.nightly
 def test_a_paused_node_lets_no_client_wait_for_ever_and_obeys_no_deleted_user(start, cleanup):
     nodes = start(3, "--client.mode=standalone")
     leader, small, _ = sorted(nodes, key=lambda node: "raft_group_1_role:leader" not in plain(ask(node.port, "INFO", "raft")))

@@ -73,6 +73,7 @@ def test_a_node_that_a_majority_misses_has_failed_until_it_returns(shards, how):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_replies_while_nodes_are_down():
     with started(3, "--client.mode=replicated") as nodes:
         leader, follower, victim = leader_first(nodes)

@@ -102,6 +102,7 @@ def test_the_stored_notifications_override_the_file_after_a_restart(start_cluste
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
+@pytest.mark.nightly
 def test_a_setting_that_has_timed_out_is_given_up(start_cluster, is_stored):
     cluster = start_cluster(3, "--applications", f"--client.notify_keyspace_events={'KA' if is_stored else 'xE'}")
     cluster.await_newest_version()

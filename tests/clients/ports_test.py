@@ -151,6 +151,7 @@ def test_replicated_has_exactly_one_master_and_still_forwards(shards):
         assert eventually(lambda: len({each["port"] for each in plain(Connection(running[0].sentinel_port, 3).call("SENTINEL", "MASTERS"))}) == 1)
 
 
+@pytest.mark.nightly
 def test_shards_serve_plain_clients_and_cluster_clients_at_once(sharded):
     for key in "a", "b", "c":
         assert [ask(node.port, "SET", key, 1) for node in sharded] == [OK] * 3

@@ -120,7 +120,7 @@ bool becomes_full(Chaos& chaos, bool full) {
 
 TEST_CASE(
     "chaos, disks of a majority almost full: SET is refused, all else and elections still work",
-    "[chaos]") {
+    "[chaos][nightly]") {
   if (skips(why_no_disks())) return;
   OnDisks<LoopDisk> on(Settings{{"limits.min_free_disk_mb", "128"}});
   Chaos& chaos = on.chaos;

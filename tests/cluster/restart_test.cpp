@@ -24,7 +24,7 @@ double seconds_to_answer(Cluster& cluster) {
 }
 
 TEST_CASE("a node with much data starts as fast as one with little, after SIGTERM and kill -9",
-          "[restart][alone]") {
+          "[restart][alone][nightly]") {
   constexpr std::size_t kValueBytes = 1'000;
   constexpr double kMaxSeconds = 30;  // for 10 GB
   // DATA_MB=10000 needs 30 GB of disk space and half an hour.

@@ -541,7 +541,7 @@ double benchmarked(const std::map<std::string, std::string>& settings) {
 
 // Other programs on this machine can slow down a run, so the best of three counts.
 TEST_CASE("log compaction costs little: redis-benchmark -c 50 with and without it",
-          "[snapshot][alone]") {
+          "[snapshot][alone][nightly]") {
   double ratio = 0;
   for (int run = 0; run < 3 && ratio < 0.8; ++run) {
     const double without = benchmarked({{"raft.snapshot_interval_entries", "1000000000"},

@@ -108,6 +108,7 @@ def test_a_time_or_a_key_finds_the_moment_and_a_missing_file_is_noticed(start_cl
         assert "has a gap" in refused(seshat("backup", "verify", archiver.to, *flags))
 
 
+@pytest.mark.nightly
 def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_cluster, folder):
     cluster = start_cluster(1)
     node, keys = cluster.running()[0], cluster.database(0)
@@ -134,6 +135,7 @@ def test_a_stopped_archiver_continues_or_reports_a_gap_and_makes_a_backup(start_
         assert copy("DBSIZE") == 102
 
 
+@pytest.mark.nightly
 def test_an_archiver_says_when_it_works_again(start_cluster, folder):
     [node] = start_cluster(1).running()
     with Archiver(folder, [node]) as archiver:
@@ -231,6 +233,7 @@ def test_database_0_keeps_an_event_stream_that_it_got_after_a_backup_with_shards
         assert copy("SESHAT.EVENTS", "LIST") == keys("SESHAT.EVENTS", "LIST")
 
 
+@pytest.mark.nightly
 def test_an_archiver_says_that_the_version_is_held(folder):
     with Node(1, folder, "--cluster.auto_upgrade=false") as node, Archiver(folder, [await_writer([node])]) as archiver:
         assert "version" in archiver.log.read_text()

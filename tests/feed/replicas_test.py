@@ -3,6 +3,7 @@
 import shutil
 import signal
 
+import pytest
 from backups import done, refused, seshat
 from nodes import HOST, SESHAT, Process, ask
 from resp import Connection, is_error
@@ -31,6 +32,7 @@ def test_redis_follows_through_any_node_without_a_second_copy(start_cluster, sta
     assert full_copies(cluster) == 1
 
 
+@pytest.mark.nightly
 def test_a_replica_takes_the_new_id_after_each_election(start_cluster, start_replica):
     cluster = start_cluster(3)
     keys = cluster.with_feed()
@@ -44,6 +46,7 @@ def test_a_replica_takes_the_new_id_after_each_election(start_cluster, start_rep
     assert full_copies(cluster) == 1
 
 
+@pytest.mark.nightly
 def test_copies_notice_that_their_source_was_set_back(start_cluster, start_replica, folder):
     """Redis copies all keys again, and a standby keeps the writes that only it has."""
     cluster, target = start_cluster(1), start_cluster(1).database(0)

@@ -15,6 +15,7 @@ from .hosts import Host
 pytestmark = pytest.mark.waits
 
 
+@pytest.mark.nightly
 def test_a_burst_on_a_slow_link_costs_no_leader(network):
     leader, follower, _ = nodes = leader_first(await_ready(start_three(network)))
     terms = leader.of_groups("term")

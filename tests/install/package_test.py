@@ -127,6 +127,7 @@ def older(package, folder):
     return f"{folder}.deb"
 
 
+@pytest.mark.nightly
 def test_debian_package_in_a_cluster(prefix, folder):
     need("dpkg-deb", "dpkg-shlibdeps", "strip", "systemctl", "unshare", "nsenter")
     if os.geteuid() != 0:

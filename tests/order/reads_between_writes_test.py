@@ -49,6 +49,7 @@ def test_a_read_of_a_damaged_value_fails_alone(start_cluster, connect, read):
     assert connect(node)("MGET", "before", "after") == [b"1", b"1"]
 
 
+@pytest.mark.nightly
 def test_many_clients_of_a_follower_with_little_memory_get_all_large_replies(start_cluster, connect):
     follower = start_cluster(3, flags=(*STABLE_LEADER, "--storage.memory_mb=256")).leader_and_others()[1]
     bystander, *clients = (warm_up(connect(follower)) for _ in range(41))
@@ -75,6 +76,7 @@ def test_a_client_may_send_a_whole_mixed_pipeline_before_it_reads(start_cluster,
     assert time.monotonic() - started < 10
 
 
+@pytest.mark.nightly
 def test_clients_that_read_late_get_all_replies_without_sending_more(start_cluster, connect):
     node = start_cluster(1, flags=(*STABLE_LEADER, "--storage.memory_mb=256", "--node.threads=1")).leader()
     observer, *clients = (connect(node) for _ in range(5))
@@ -99,6 +101,7 @@ def test_reads_that_wait_for_their_clients_keep_few_old_rows(start_cluster, conn
     assert peak_mb(node.process.pid) < 256
 
 
+@pytest.mark.nightly
 def test_a_read_that_waits_for_its_client_is_a_use_of_its_key(start_cluster, connect):
     client, keys = warm_up(connect(start_cluster(1).leader())), [f"key{number}" for number in range(50)]
     client.pipeline([("SET", "large", LARGE_VALUE), *[("SET", key, 1) for key in keys]])
@@ -118,6 +121,7 @@ def test_a_large_reply_shows_the_moment_between_its_writes_to_a_client_that_read
 
 
 @pytest.mark.parametrize("read", [("BITCOUNT", "bits"), ("EVAL", "return redis.call('BITCOUNT', KEYS[1])", 1, "bits")], ids=["plain", "script"])
+@pytest.mark.nightly
 def test_other_replicas_do_not_run_a_slow_read(start_cluster, connect, read):
     leader, follower, _ = start_cluster(3, flags=STABLE_LEADER).leader_and_others()
     client = warm_up(connect(leader))

@@ -134,11 +134,11 @@ def find_unshare():
 
 
 # The tours depend on the timing of elections. deploy.md builds a package, as tests/install does.
-MARKS = {tour: pytest.mark.alone, deploy: pytest.mark.xdist_group("make"), recovery: pytest.mark.long,
-         sql: [pytest.mark.waits, pytest.mark.nightly]}  # fmt: skip
+MARKS = {tour: pytest.mark.alone, deploy: [pytest.mark.xdist_group("make"), pytest.mark.nightly], recovery: pytest.mark.long,
+         sql: [pytest.mark.waits, pytest.mark.nightly], shards: [pytest.mark.waits, pytest.mark.nightly]}  # fmt: skip
 
 
-@pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(module, pytest.mark.waits)) for page, module in PAGES.items()])
+@pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS[module]) for page, module in PAGES.items()])
 def test_the_commands_of_a_page_work(page):
     if not (unshare := find_unshare()):
         pytest.skip("the system allows no namespaces (unshare), in which the ports of the pages are free")

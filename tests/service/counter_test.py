@@ -63,6 +63,7 @@ def test_the_exercise_of_lesson_11_needs_all_three_fixes(folder):
         assert output == "All members agree.\n" if chosen == fixes else re.match(r"seed \d+, after command \d+", output)
 
 
+@pytest.mark.nightly
 def test_the_commands_of_the_page_start_a_group(program, folder, cleanup):
     shutil.copy(program, folder)
     ports = {f"{kind}00{number}": str(free_port()) for kind in "67" for number in "123"}

@@ -19,6 +19,7 @@ TABLES = "SELECT tablename FROM pg_tables WHERE schemaname NOT IN ('pg_catalog',
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_the_administrator(start_cluster):
     """a superuser works as in PostgreSQL, and neither users nor the Redis port can become one"""
     cluster = start_cluster(1, WITH_ADMIN)

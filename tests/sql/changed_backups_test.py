@@ -80,6 +80,7 @@ def test_a_backup_is_only_data(start_cluster, folder):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_forged_catalog(start_cluster, folder):
     """a function in the backup's system catalog neither starts a program nor writes a file during verify"""
     cluster = start_cluster(1)

@@ -151,7 +151,7 @@ def check_refused(node, release):
     same(files(), before)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [pytest.param(each, marks=[pytest.mark.nightly] * (each != "1.2.0")) for each in RELEASES])
 def test_data_of_releases(release):
     """the backup of each release has all its keys, shards and tables, and so has the data of the last release"""
     with Cluster(1, starts=False) as cluster:

@@ -79,6 +79,7 @@ def await_service(cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_lockouts(start_cluster):
     """a node that is locked out repairs its role and database, says so, and keeps the tables"""
     cluster = start_cluster(1, WITH_ADMIN)
@@ -108,6 +109,7 @@ def test_a_prepared_rename_of_a_template_holds_up_no_repair(start_cluster):
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_a_damaged_schema(start_cluster):
     """the schema returns with its rows and rights, and dumps still leave it out"""
     cluster = start_cluster(1, WITH_ADMIN)
@@ -139,6 +141,7 @@ TRAP = """CREATE FUNCTION public.trap() RETURNS trigger LANGUAGE plpgsql AS $$ B
 
 
 @pytest.mark.waits
+@pytest.mark.nightly
 def test_users_gain_nothing_from_a_repair(start_cluster):
     """an owner takes the names that the administrator has freed, and the node runs none of its code. A revoked right stays revoked"""
     cluster = start_cluster(1, WITH_ADMIN)

@@ -297,7 +297,7 @@ TEST_CASE("... and found again at the start without reading the log", "[store][c
   CHECK(half < Index{600});
 }
 
-TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction][long]") {
+TEST_CASE("the space of a long log comes back as it is cut", "[store][compaction][long][nightly]") {
   OnDisk node(1 << 20);
   constexpr std::uint64_t kSteps = 20;
   constexpr std::uint64_t kStep = 5'000;
