@@ -25,7 +25,7 @@ from .load import MB, noise, repeated, used_bytes
 
 SECONDS = float(os.environ.get("SOAK_SECONDS", 3600))
 CACHE, QUEUE, SESSIONS = 1, 2, 3
-CACHE_MB = 16
+CACHE_MB, FEED_MB = 16, 32
 # All buffers and logs must be full within the first third.
 SETTINGS = {"storage.memory_mb": 128, "cluster.budgets": f"{CACHE}={CACHE_MB}mb:allkeys-lru,{QUEUE}=64mb:noeviction",
             "sql.settings": "wal_keep_size = 32MB; min_wal_size = 32MB; max_wal_size = 64MB; checkpoint_timeout = 60s"}  # fmt: skip
@@ -61,12 +61,19 @@ class Client:
 class Applications:
     def __init__(self, nodes):
         self.cache, self.producer, self.worker, self.sessions = (Client(nodes, each) for each in (CACHE, QUEUE, QUEUE, SESSIONS))
+        self.pages = Client(nodes, 0)
         self.sessions.until_done("SESHAT.EVENTS", "SET", SESSIONS, "ended", "x", 1000)
         self.job_numbers, self.jobs = itertools.count(), []  # when each acknowledged job was added, and its number
         self.counts = collections.Counter()
 
     def steps(self):
-        return (self.use_cache, 0.02), (self.add_job, 0.02), (self.run_job, 0.01), (self.begin_session, 0.05)
+        page_interval_s = (SECONDS / 5) / (4 * FEED_MB * MB / 30_000)
+        return (self.use_cache, 0.02), (self.add_job, 0.02), (self.run_job, 0.01), (self.begin_session, 0.05), (self.write_page, page_interval_s)
+
+    def write_page(self):
+        """Fills the feeds of four shards in a fifth of the run. The bank alone would need hours, and look like a leak."""
+        page = random.randrange(200)
+        self.pages(*[("SET", f"{{page:{page}}}:{part}", noise(3000)) for part in range(10)])
 
     def use_cache(self):
         read, written = random.randrange(50_000), random.sample(range(50_000), 5)
@@ -155,7 +162,7 @@ def test_everything_at_once(cleanup, folder):
     cluster = start_bank(cleanup, 3, settings=SETTINGS)
     applications, samples, fault_counts = Applications(cluster.nodes), [], collections.Counter()
     take_sample = lambda: samples.append(sample(cluster.nodes))  # noqa: E731
-    with Archiver(folder, cluster.nodes, "--keep", 12, every=f"{int(SECONDS / 6)}s", size="32mb") as archiver:
+    with Archiver(folder, cluster.nodes, "--keep", 12, every=f"{int(SECONDS / 6)}s", size=f"{FEED_MB}mb") as archiver:
         began = time.time()
         with Bank(cluster) as bank, repeated((take_sample, SECONDS / 900), *applications.steps()) as wait:
             for cause_fault, *arguments in itertools.takewhile(lambda _: time.time() < began + SECONDS, faults_of(cluster, archiver, wait)):
