@@ -393,15 +393,16 @@ TEST_CASE("the tiny tables of a quiet log are merged, and damage in them ends no
   rocksdb::ColumnFamilyHandle* log = rows.database.column_families_of(kData).log_column_family;
   const auto key = [](std::uint64_t index) { return store_detail::log_key(Index{index}); };
   constexpr std::uint64_t kFlushes = 40;
+  rocksdb::ColumnFamilyMetaData tables;
   for (std::uint64_t index = 1; index <= kFlushes; ++index) {
     REQUIRE(db.Put({}, log, key(index).slice(), "an entry").ok());
     REQUIRE(db.Flush({}, log).ok());
+    // If level 0 backs up, RocksDB merges some tables instead of moving them.
+    REQUIRE(eventually([&] {
+      db.GetColumnFamilyMetaData(log, &tables);
+      return tables.levels.front().files.size() < 4;
+    }));
   }
-  rocksdb::ColumnFamilyMetaData tables;
-  REQUIRE(eventually([&] {
-    db.GetColumnFamilyMetaData(log, &tables);
-    return tables.levels.front().files.size() < 4;
-  }));
   REQUIRE(tables.file_count == kFlushes);
   if (is_damaged) {
     const std::string path = "/data/rocksdb" + tables.levels.back().files.front().name;
