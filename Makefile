@@ -173,7 +173,10 @@ NANOPB        ?= $(shell command -v nanopb_generator.py || command -v nanopb_gen
 
 # Debian's Abseil, which gRPC includes, includes <ciso646>. That header has nothing but a #warning, so skip it.
 WARNINGS   := -Wall -Wextra -Wpedantic -D_GLIBCXX_CISO646
-DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED \
+# conda's g++ was built for an old glibc, so its condition variables wait by the time of day. If someone sets the clock
+# back by an hour, each timer then pauses for an hour. This macro makes them use the monotonic clock.
+STEADY_WAITS := $(if $(shell getconf GNU_LIBC_VERSION 2>/dev/null),-D_GLIBCXX_USE_PTHREAD_COND_CLOCKWAIT)
+DEFINES    := -DASIO_STANDALONE -DASIO_NO_DEPRECATED $(STEADY_WAITS) \
                 $(if $(filter yes,$(HTTP)),-DSESHAT_WITH_HTTP) $(if $(filter yes,$(LUA)),-DSESHAT_WITH_LUA)
 INCLUDES    = -Iinclude -I$(GEN) $(patsubst -I%,-isystem %,$(PKG_CFLAGS) $(HTTP_CFLAGS) $(LUA_CFLAGS)) \
                 $(NANOPB_CFLAGS)
@@ -473,7 +476,8 @@ uninstall:
 
 # Copy a part with everything it includes: PART=raft|store|kv|... DEST=folder.
 export: $(if $(filter $(COPYABLE) include/seshat/service.hpp,include/seshat/$(PART).hpp),,$(GEN_HDRS))
-	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
+	@$(if $(and $(PART),$(DEST)),NANOPB_CFLAGS='$(NANOPB_CFLAGS)' STEADY_WAITS=$(STEADY_WAITS) \
+	  scripts/export part '$(PART)' '$(DEST)',echo "usage: make export PART=raft DEST=folder"; exit 2)
 
 # Write raft, resp and slots into one header: DEST=build/seshat_core.hpp. PART=service adds service.hpp.
 single-header:

@@ -2,13 +2,16 @@
 
 import http.client
 import re
+import struct
 import time
 
 import pytest
+from catch2 import BUILD
 from nodes import HOST, Node, await_writer
 from ports import free_port
+from waiting import eventually
 
-from .certificates import file_flags, issue
+from .certificates import file_flags, issue, peer_tls
 
 
 def days_left(folder, chain, authorities, use="peers", *flags):
@@ -45,3 +48,15 @@ def test_the_authority_of_clients_counts_if_they_are_verified(folder, verifies, 
     issue(folder, "public")
     chain, authority = issue(folder, "node", "public"), issue(folder, "of-clients", days=3)
     assert days_left(folder, chain, authority, "clients", f"--client.tls_auth_clients={verifies}") == days
+
+
+@pytest.mark.waits
+def test_a_renewal_is_noticed_after_the_clock_was_set_back(folder):
+    """The node reads a time that is an hour ahead of the kernel's, as if someone set the clock back during each wait."""
+    (clock := folder / "clock").write_bytes(struct.pack("q", 3600))
+    node = Node(1, folder, *peer_tls(folder))
+    node.command[:0] = ["env", f"LD_PRELOAD={BUILD.resolve() / 'clock_skew_shim.so'}", f"SESHAT_CLOCK_FILE={clock}"]
+    with node:
+        await_writer([node])
+        issue(folder, "node", by="ca")
+        assert eventually(lambda: "use the new certificate" in node.log.read_text())
