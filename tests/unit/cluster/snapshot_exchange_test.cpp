@@ -221,10 +221,18 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   void outgrow(Index index) {
     REQUIRE(pass_until([&] { return first_index() > index; }));
   }
-  // Node 2 takes part from now on.
+  // Node 2 takes part from now on. It answers only when the change is applied, so that each snapshot
+  // for it includes the change.
   void add_follower() {
+    const bool was_up = std::exchange(follower_is_up, false);
+    const bool was_stopped = std::exchange(is_clock_stopped, true);
+    propose_follower();
+    REQUIRE(pass_until([&] { return raft().last_applied() >= raft().configuration_index(); }));
+    follower_is_up = was_up;
+    is_clock_stopped = was_stopped;
+  }
+  void propose_follower() {
     REQUIRE(replica_->change_members({kSelf}, {kFollower}) == raft::ProposeStatus::kAccepted);
-    REQUIRE(pass_until([&] { return raft().configuration().has(kFollower); }));
   }
   // So many values under keys of their own, applied and durable.
   void write(std::size_t count, std::size_t value_size_bytes) {
@@ -272,11 +280,15 @@ class Site final : public StoreEvents, public Transport, public LeadershipObserv
   bool follower_is_up = true;
   bool is_clock_stopped = false;  // except in pass()
   bool follower_lags = false;     // it hears of entries, and takes none
+  bool loses_syncs = false;       // Raft does not learn of them, and so commits nothing
   Index follower_match;
 
   // ---- StoreEvents, on the store's threads
   void on_synced(GroupId group, std::uint64_t write_id) override {
-    if (group == kData) post([this, write_id] { replica_->on_log_write_synced(write_id); });
+    if (group != kData) return;
+    post([this, write_id] {
+      if (!loses_syncs) replica_->on_log_write_synced(write_id);
+    });
   }
   void on_applied(GroupId, Index last, std::vector<Outcome> outcomes) override {
     post([this, last, outcomes = std::move(outcomes)] { replica_->on_applied(last, outcomes); });
@@ -504,6 +516,26 @@ TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is o
     CHECK(site.pass_until([&] { return site.first_index() > sent; }));
     CHECK(site.store().log_stats(kData).size_bytes > 3 * kMegabyte);
   }
+}
+
+TEST_CASE("one snapshot is enough if it ends at the last entry that was deleted",
+          "[snapshot][exchange][waits]") {
+  MemoryDisk disk;
+  Site site(disk, every_entry());
+  site.lead();
+  site.write(20, 100);
+  site.outgrow(site.last_index());
+  site.loses_syncs = true;
+  site.propose_follower();
+  REQUIRE(site.pass_until([&] { return site.offered.indexes().size() == 1; }));
+  const Index sent = site.offered.indexes().front();
+  REQUIRE(site.first_index() == sent + 1);
+  site.loses_syncs = false;
+  site.write(5, 100);
+  site.follower_match = sent;
+  site.offered.answer_installed();
+  CHECK(site.pass_until([&] { return site.follower_match == site.last_index(); }));
+  CHECK(site.offered.indexes().size() == 1);
 }
 
 TEST_CASE("a log that outgrows its bound keeps what follows a snapshot that is being built",
