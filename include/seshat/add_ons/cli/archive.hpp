@@ -113,7 +113,8 @@ inline void check_wal_history(const std::string& history_dir,
     if (*count == 0)
       return report_error("the archive has no such change; it may still lack the last seconds",
                           kRefused);
-    err << "To restore the keys as they were just before one of these, give its first word to: "
+    err << "The newest change is first. To undo several, choose the lowest of them.\n"
+        << "To restore the keys as they were just before one of these, give its first word to: "
            "seshat restore "
         << directory << " --data-dir DIR --before CHANGE\n"
         << "If the backups have SQL, add --without-sql, or --archive with its WAL archive.\n";
