@@ -167,7 +167,9 @@ def test_export_has_the_generated_page_and_names_the_optional_libraries(build):
 
 def test_the_service_is_exported_without_nanopb(build):
     make("export", "PART=service", f"DEST={build / 'service'}", f"GEN={build / 'gen'}", "NANOPB=")
-    assert list((build / "service").rglob("service.hpp")) and not (build / "gen").exists()
+    assert not (build / "gen").exists()
+    needed = re.findall("<(seshat/.*)>", (EXAMPLES / "counter.cpp").read_text())
+    assert needed and all((build / "service" / name).exists() for name in needed)
 
 
 def test_export_says_what_is_wrong(build):
