@@ -249,13 +249,6 @@ class StoreDatabase {
     ++compaction_step_count_;
     return status;
   }
-  // Merges the small tables of a group's Raft log (store/leftovers.hpp). Damaged tables stay as they
-  // are. Errors of writing go to the BackgroundErrorCallback.
-  void merge_small_log_tables(GroupId group) {
-    is_in_compaction_step_ = true;
-    merge_small_tables(*db_, *column_families_of(group).log_column_family);
-    is_in_compaction_step_ = false;
-  }
   // Flushes the memtables of `column_families` and waits for the flush. Returns false, without
   // flushing, if the flush could fill the disk. Errors go to the BackgroundErrorCallback. Any
   // thread may call this function.

@@ -11,7 +11,7 @@
 //
 // The log of a quiet shard also gets small tables while the node runs, so the compactor merges them.
 //
-// Threads: the one that opens the database, and the compactor. Both functions block on the disk.
+// Threads: the one that opens the database, and the compactor. The functions block on the disk.
 #ifndef SESHAT_STORE_LEFTOVERS_HPP
 #define SESHAT_STORE_LEFTOVERS_HPP
 
@@ -24,6 +24,8 @@
 #include <cstdint>
 #include <string>
 #include <vector>
+
+#include "seshat/store/compaction/picker.hpp"
 
 namespace seshat {
 
@@ -43,29 +45,39 @@ namespace seshat {
   return empty_wal_paths;
 }
 
-// Merges small tables that are next to each other in a level. The merge is quick, because large
-// tables are not rewritten. Tables that RocksDB is compacting right now are left to the next call.
-inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
+// Returns steps that merge small tables which are next to each other in a level. The steps are
+// quick, because large tables are not rewritten.
+[[nodiscard]] inline std::vector<CompactionStep> pick_small_table_merges(
+    rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
   constexpr std::uint64_t kSmallTableBytes = 1 << 20;
   constexpr std::size_t kMinTablesToMerge = 4;
-  rocksdb::CompactionOptions options;
-  options.compression = rocksdb::kDisableCompressionOption;  // use the column family's setting
   rocksdb::ColumnFamilyMetaData column_family_metadata;
   db.GetColumnFamilyMetaData(&column_family, &column_family_metadata);
+  std::vector<CompactionStep> steps;
   for (const rocksdb::LevelMetaData& level : column_family_metadata.levels) {
     if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
-    std::vector<std::vector<std::string>> small_table_runs(1);
+    steps.push_back({.output_level = level.level});
     for (const rocksdb::SstFileMetaData& table : level.files) {
       if (table.size < kSmallTableBytes) {
-        small_table_runs.back().push_back(table.name);
+        steps.back().add_input_tables({&table, 1});
       } else {
-        small_table_runs.emplace_back();
+        steps.push_back({.output_level = level.level});
       }
     }
-    for (const std::vector<std::string>& run : small_table_runs) {
-      if (run.size() < kMinTablesToMerge) continue;
-      db.CompactFiles(options, &column_family, run, level.level).PermitUncheckedError();
-    }
+  }
+  std::erase_if(steps, [](const CompactionStep& step) {
+    return step.input_table_names.size() < kMinTablesToMerge;
+  });
+  return steps;
+}
+
+// Runs those steps at a node's start. Tables that RocksDB is compacting right now stay as they are.
+inline void merge_small_tables(rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
+  rocksdb::CompactionOptions options;
+  options.compression = rocksdb::kDisableCompressionOption;  // use the column family's setting
+  for (const CompactionStep& step : pick_small_table_merges(db, column_family)) {
+    db.CompactFiles(options, &column_family, step.input_table_names, step.output_level)
+        .PermitUncheckedError();
   }
 }
 

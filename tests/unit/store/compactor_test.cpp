@@ -32,9 +32,15 @@ std::string row_of(int i, std::uint32_t number = 0) {
 
 // The rows of one group, without the threads of a store.
 struct Rows {
-  Rows() {
+  explicit Rows(std::uint64_t reserve_mb = StoreOptions{}.min_free_disk_mb)
+      : database([&] {
+          StoreOptions options = options_for("/data", env.get());
+          options.min_free_disk_mb = reserve_mb;
+          return options;
+        }()) {
     REQUIRE(database.open([](const std::string&) {}));
-    groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database, nullptr));
+    groups.add(std::make_unique<StoreGroup>(GroupInfo{kData}, database,
+                                            [this](const rocksdb::Status&) { ++damage_reports; }));
   }
   [[nodiscard]] StoreGroup& group() const { return *groups.find(kData); }
   [[nodiscard]] rocksdb::ColumnFamilyHandle* family() const {
@@ -96,9 +102,10 @@ struct Rows {
 
   MemoryDisk disk;
   std::unique_ptr<rocksdb::Env> env = disk.env();
-  StoreDatabase database{options_for("/data", env.get())};
+  StoreDatabase database;
   StoreGroups groups;
   bool has_checkpoint = false;
+  int damage_reports = 0;
   StoreCompactor compactor{database, groups, [this] { return has_checkpoint; }};
   std::uint64_t random = 1;
 };
@@ -386,9 +393,11 @@ TEST_CASE("tombstones are compacted when scans have wasted enough time on them",
   CHECK(rows.estimate().tombstone_count == 0);
 }
 
-TEST_CASE("the tiny tables of a quiet log are merged, and damage in them ends nothing", "[store]") {
-  const bool is_damaged = GENERATE(false, true);
-  Rows rows;
+TEST_CASE("the tiny tables of a quiet log are merged if they are intact and the result fits",
+          "[store]") {
+  const auto [is_damaged, is_disk_full] =
+      GENERATE(table<bool, bool>({{false, false}, {true, false}, {false, true}}));
+  Rows rows(0);
   rocksdb::DB& db = rows.database.db();
   rocksdb::ColumnFamilyHandle* log = rows.database.column_families_of(kData).log_column_family;
   const auto key = [](std::uint64_t index) { return store_detail::log_key(Index{index}); };
@@ -410,9 +419,12 @@ TEST_CASE("the tiny tables of a quiet log are merged, and damage in them ends no
     content[5] ^= 1;
     rows.disk.overwrite(path, content);
   }
+  if (is_disk_full) rows.disk.set_free_space(tables.size / 2);
   rows.compactor.run_compaction_round();
+  REQUIRE_FALSE(rows.database.disk_space().is_below_reserve());
   db.GetColumnFamilyMetaData(log, &tables);
-  CHECK((is_damaged ? tables.file_count == kFlushes : tables.file_count <= 4));
+  CHECK((is_damaged || is_disk_full ? tables.file_count == kFlushes : tables.file_count <= 4));
+  CHECK(rows.damage_reports == (is_damaged ? 1 : 0));
   CHECK(db.Put({}, log, key(kFlushes + 1).slice(), "an entry").ok());
   std::string value;
   for (std::uint64_t index = 1; index <= kFlushes && !is_damaged; ++index)

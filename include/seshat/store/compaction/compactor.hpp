@@ -47,6 +47,7 @@
 #include "seshat/store/compaction/picker.hpp"
 #include "seshat/store/database.hpp"
 #include "seshat/store/group.hpp"
+#include "seshat/store/leftovers.hpp"
 
 namespace seshat {
 
@@ -172,9 +173,10 @@ class StoreCompactor {
     // triggers a compaction.
     std::uint64_t baseline_filter_miss_count = 0;
     std::uint64_t baseline_skipped_row_count = 0;
-    // Each kind of compaction pauses by itself, because the other may not need the damaged file.
+    // Each kind of compaction pauses by itself, because the others may not need the damaged file.
     PauseAfterDamage leveled_pause;
     PauseAfterDamage full_pause;
+    PauseAfterDamage log_pause;
   };
 
   [[nodiscard]] rocksdb::DB& db() const { return database_.db(); }
@@ -266,9 +268,10 @@ class StoreCompactor {
 
   // Runs one compaction step. Returns false and sets last_step_error_ if the step can't start or
   // fails. Errors of writing are also reported by the database's listener. Damage begins `pause`,
-  // because the step would fail again.
+  // because the step would fail again. The step's tables belong to `log`, or else to `generation`.
   bool try_run_compaction_step(const DataGeneration& generation, const CompactionStep& step,
-                               PauseAfterDamage& pause) {
+                               PauseAfterDamage& pause,
+                               rocksdb::ColumnFamilyHandle* log = nullptr) {
     const Clock::time_point started_at = Clock::now();
     const DiskSpace& disk_space = database_.disk_space();
     if (is_stopping_) {
@@ -283,8 +286,8 @@ class StoreCompactor {
       last_step_error_ =
           "the disk is nearly full, and a snapshot keeps the old files; try again later";
     } else {
-      const rocksdb::Status status = database_.run_compaction_step(generation.column_family(), step,
-                                                                   target_table_size_bytes());
+      const rocksdb::Status status = database_.run_compaction_step(
+          log != nullptr ? *log : generation.column_family(), step, target_table_size_bytes());
       if (status.ok()) return true;
       last_step_error_ = status.ToString();
       if (!is_damage(status)) return false;
@@ -304,7 +307,13 @@ class StoreCompactor {
   void merge_small_log_tables() {
     next_log_merge_at_ = Clock::now() + std::chrono::seconds(10);
     if (database_.disk_space().is_below_reserve()) return;
-    for (const StoreGroup& group : groups_) database_.merge_small_log_tables(group.id);
+    for (const StoreGroup& group : groups_) {
+      rocksdb::ColumnFamilyHandle& log = *database_.column_families_of(group.id).log_column_family;
+      for (const CompactionStep& step : pick_small_table_merges(db(), log)) {
+        try_run_compaction_step(*group.applied_data.current_generation(), step,
+                                compaction_state_of(group).log_pause, &log);
+      }
+    }
   }
 
   // ---- Dead bytes
