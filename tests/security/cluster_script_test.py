@@ -1,6 +1,8 @@
 """`make cluster` with a password, and with old data."""
 
 import os
+import re
+import shlex
 import signal
 import subprocess
 from pathlib import Path
@@ -25,10 +27,19 @@ def test_the_script_uses_the_password_of_the_environment(folder):
 
 
 def test_the_script_names_the_command_that_continues_an_old_cluster(folder):
+    data, ports = folder / "c$1", ["--client-port", free_port(), "--peer-port", free_port()]
     for number in 1, 2, 3:
-        (folder / f"node-{number}").mkdir()
-    (folder / "node-1.toml").write_text('profile = "applications"\nshards = 4\n[sql]\n')
-    command = [SCRIPT, "--binary", SESHAT, "--data-dir", folder, "--client-port", free_port(), "--peer-port", free_port()]
+        (data / f"node-{number}").mkdir(parents=True)
+    (data / "node-1.toml").write_text('client_addr = "127.0.0.1:6500"\ninternal_addr = "127.0.0.1:7379"\nprofile = "applications"\nshards = 4\n[sql]\n')
+    command = [SCRIPT, "--binary", SESHAT, "--data-dir", data, *ports]
     refusal = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=False)
-    assert f"make cluster SHARDS=4 APPLICATIONS=1 SQL=1 ARGS='--data-dir {folder}'\n" in refusal.stderr
-    assert f"make cluster ARGS='--fresh --data-dir {folder}'\n" in refusal.stderr
+    continued, afresh = (what_make_runs(hint) for hint in re.findall("make cluster.*", refusal.stderr))
+    assert continued == f"--nodes 3 --shards 4 --applications --sql --data-dir {data} --client-port 6500".split()
+    assert afresh == [*f"--nodes 3 --shards 1 --fresh --data-dir {data}".split(), *map(str, ports)]
+    assert "reshard 1 --addr 127.0.0.1:6500\n" in refusal.stderr
+
+
+def what_make_runs(command):
+    """Returns the arguments that scripts/cluster would get."""
+    recipe = subprocess.check_output(f"{command} --dry-run MAKE=true", shell=True, cwd=SCRIPT.parents[1], text=True, env={"PATH": os.environ["PATH"]})
+    return shlex.split(recipe.partition("exec scripts/cluster")[2])
