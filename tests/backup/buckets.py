@@ -8,6 +8,7 @@ import hashlib
 import http.server
 import json
 import re
+import secrets
 import select
 import socket
 import socketserver
@@ -105,6 +106,10 @@ class Bucket(http.server.BaseHTTPRequestHandler):
 
 
 class S3(Bucket):
+    def end_headers(self):
+        self.send_header("x-amz-request-id", "1" + secrets.token_hex(8))
+        super().end_headers()
+
     def respond(self, path, query, body):
         name, objects, parts = path[len("/bucket/") :], self.server.objects, self.server.parts
         if not name:

@@ -2,13 +2,16 @@
 
 import contextlib
 import itertools
+import os
 import re
 import shutil
 import signal
+import struct
 import time
 
 import pytest
 from backups import contents, done, refused, seshat
+from catch2 import BUILD
 from nodes import HOST, Node, ask, await_writer
 from waiting import eventually
 
@@ -145,13 +148,16 @@ def test_an_archiver_says_when_it_works_again(start_cluster, folder):
         assert eventually(lambda: archiver.log.read_text().endswith("new changes are being archived\n"), 30), archiver.end_of_log()
 
 
-@pytest.mark.parametrize("failure", ["can't be created", "could not record"])
-def test_an_archiver_does_not_repeat_a_lasting_failure(start_cluster, folder, failure):
+@pytest.mark.parametrize("failure", ["can't be created", "could not record", pytest.param("AccessDenied", marks=pytest.mark.nightly)])
+def test_an_archiver_does_not_repeat_a_lasting_failure(start_cluster, folder, cleanup, monkeypatch, failure):
     cluster = start_cluster(1)
+    storage = Storage("s3", folder, cleanup, monkeypatch) if failure == "AccessDenied" else None
     keys = cluster.database(0)
     requests = lambda: int(re.search(rb"cmdstat_seshat.archive:calls=(\d+)", ask(cluster.running()[0].port, "INFO", "commandstats")[1])[1])  # noqa: E731
-    with Archiver(folder, cluster.running()) as archiver:
-        if failure == "could not record":
+    with Archiver(folder, cluster.running(), to=storage and storage.url) as archiver:
+        if storage:
+            storage.rights.remove("s3:PutObject")
+        elif failure == "could not record":
             keys("ACL", "SETUSER", "default", "-seshat.archive", "+seshat.archive|shards", "+seshat.archive|read")
         else:
             feed = archiver.files()[0].parent
@@ -162,6 +168,26 @@ def test_an_archiver_does_not_repeat_a_lasting_failure(start_cluster, folder, fa
             goal = requests() + 6  # three rounds
             assert eventually(lambda goal=goal: requests() >= goal, 30)
         assert archiver.log.read_text().count(failure) == 1, archiver.end_of_log()
+
+
+def test_backups_go_on_if_the_clock_is_set_back_after_a_failure(start_cluster, folder):
+    node = start_cluster(1).running()[0]
+    (clock := folder / "clock").write_bytes(bytes(8))
+    archiver, hours = Archiver(folder, [node], every="3s"), itertools.count(1)
+    archiver.command[:0] = ["env", f"LD_PRELOAD={BUILD.resolve() / 'clock_skew_shim.so'}", f"SESHAT_CLOCK_FILE={clock}"]
+    with archiver:
+        ask(node.port, "ACL", "SETUSER", "default", "-seshat.backup")
+        assert eventually(lambda: "no permissions" in archiver.log.read_text(), 30), archiver.end_of_log()
+        with open(clock, "r+b") as file:
+
+            def fails_again():  # one of these jumps falls into the pause after the failure
+                os.pwrite(file.fileno(), struct.pack("q", -3600 * next(hours)), 0)
+                return archiver.log.read_text().count("no permissions") > 1
+
+            assert eventually(fails_again, 30), archiver.end_of_log()
+        count = archiver.log.read_text().count("taken at")
+        ask(node.port, "ACL", "SETUSER", "default", "+seshat.backup")
+        archiver.await_backups(count + 1)
 
 
 @pytest.mark.parametrize("harm", [lambda files: files[-1].write_bytes(b"seshat"), lambda files: shutil.rmtree(files[0].parent)], ids=["damaged", "lost"])

@@ -249,10 +249,12 @@ class BackupScheduler {
     for (;;) {
       const int exit_code = run_backup_round();
       if (options_.runs_once || exit_code == kBadUsage) return exit_code;
-      const auto next_check_at = Clock::now() + std::min(interval_, std::chrono::seconds(60));
+      const auto next_check_at =
+          detail::SteadyClock::now() + std::min(interval_, std::chrono::seconds(60));
       do {
         std::this_thread::sleep_for(std::chrono::seconds(1));
-      } while (Clock::now() < next_check_at && (exit_code != kDone || !is_backup_due()));
+      } while (detail::SteadyClock::now() < next_check_at &&
+               (exit_code != kDone || !is_backup_due()));
     }
   }
 
@@ -351,7 +353,7 @@ class BackupScheduler {
     extra_backup_delay_ =
         is_extra ? 2 * extra_backup_delay_ + std::chrono::seconds(5) : std::chrono::seconds(0);
     extra_backup_delay_ = std::min(extra_backup_delay_, interval_);
-    next_extra_backup_at_ = Clock::now() + extra_backup_delay_;
+    next_extra_backup_at_ = detail::SteadyClock::now() + extra_backup_delay_;
     const detail::BackupOrigin origin{history_.shortened(),
                                       shipper_ ? shipper_->status().last_file : 0};
     std::string history = origin.history.to_text();
@@ -378,7 +380,7 @@ class BackupScheduler {
     const ShippingStatus archive = shipper_ ? shipper_->status() : ShippingStatus{};
     return archive.is_other_history ||
            (origin_of_newest(cluster_backup_names_).first_feed_file < archive.first_file &&
-            Clock::now() >= next_extra_backup_at_);
+            detail::SteadyClock::now() >= next_extra_backup_at_);
   }
   [[nodiscard]] Result<detail::BackupOrigin> origin_of(const std::string& name) {
     if (const auto found = origins_.find(name); found != origins_.end()) return found->second;
@@ -528,7 +530,7 @@ class BackupScheduler {
   std::string wal_pruned_up_to_backup_;
   std::uint64_t feed_pruned_up_to_file_ = 0;
   std::chrono::seconds extra_backup_delay_{0};
-  Clock::time_point next_extra_backup_at_;
+  detail::SteadyClock::time_point next_extra_backup_at_;
   std::optional<FeedShipper> shipper_;
 };
 

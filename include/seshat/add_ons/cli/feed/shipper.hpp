@@ -90,10 +90,13 @@ class FeedShipment {
     if (!has_stored_file_ && !is_other_history_)
       (void)call_any_node({"SESHAT.ARCHIVE", "DONE", std::to_string(Feed::kNotArchivedYet), "0"});
   }
-  // Prints a message, but the same one only once a minute. Its numbers, such as a file's, may differ.
+  // Prints a message, but the same one only once a minute. Words with digits may differ, such as the
+  // name of a file or the id of a request.
   void report(const std::string& problem) {
-    std::string words = problem;
-    std::erase_if(words, [](char c) { return c >= '0' && c <= '9'; });
+    std::string words;
+    for (const std::string_view word : split(problem, " \n")) {
+      if (word.find_first_of("0123456789") == word.npos) words += word;
+    }
     if (std::exchange(last_problem_, words) == words && detail::SteadyClock::now() < repeat_at_)
       return;
     repeat_at_ = detail::deadline_after_ms(60'000);
