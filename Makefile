@@ -222,7 +222,7 @@ install_libraries = { [ -n "$(NANOPB)" ] && $(PKG_CONFIG) --exists $(REQUIRED); 
 .PHONY: default all deps run cluster
 default:
 	@[ -e $(DAEMON) -a -z "$(CONDA)" ] || $(install_libraries)
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 4 minutes)
 	@$(MAKE) all
 
 all: $(DAEMON) ## build ./seshat; plain `make` first installs the libraries if they are missing
@@ -236,13 +236,13 @@ WITH_SQL         = $(filter-out 0 no,$(SQL))
 
 run: ## install missing packages, build, and start one node on port 6379
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 4 minutes)
 	@$(MAKE) all
 	@exec ./seshat $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql.enabled true) $(ARGS)
 
 cluster: ## the same with NODES=3 nodes and SHARDS=1 shards; Ctrl-C stops them all
 	@scripts/deps.sh --run $(if $(WITH_SQL),--with-sql)
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 4 minutes)
 	@$(MAKE) all
 	@exec scripts/cluster --nodes $(NODES) --shards $(SHARDS) $(FOR_APPLICATIONS) $(if $(WITH_SQL),--sql) $(ARGS)
 

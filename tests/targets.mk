@@ -21,8 +21,8 @@ of_programs = $(patsubst $(B)/%_tests,tests/catch2_test.py::test_%,$(filter %_te
 .PHONY: test core-test quick-test unit-test cluster-test check asan tsan
 test: ## install missing packages, build, and run the tests for each commit
 	@scripts/deps.sh --test
-	@$(call first_build,$(DAEMON),Seshat,2 to 3 minutes)
-	@$(call first_build,$(CORE_BIN),and running the tests,2 to 3 minutes)
+	@$(call first_build,$(DAEMON),Seshat,2 to 4 minutes)
+	@$(call first_build,$(CORE_BIN),and running the tests,2 to 4 minutes)
 	@$(MAKE) quick-test
 
 core-test quick-test: MARKS := $(if $(TEST),,-m quick)
@@ -127,7 +127,7 @@ sim-sql: $(B)/sim_sql
 .PHONY: sim-show
 sim-show:
 	@scripts/deps.sh --build-only
-	@$(call first_build,$(B)/sim,the simulator,2 to 3 minutes)
+	@$(call first_build,$(B)/sim,the simulator,2 to 4 minutes)
 	@$(MAKE) $(B)/sim
 	@SIM_BIN=$(CURDIR)/$(B)/sim scripts/sim --show "$(or $(SEED),7)" $(if $(FROM),--from $(FROM)) \
 	  $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ALL_GROUPS),--all-groups)
