@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
@@ -37,6 +38,13 @@ def test_the_script_names_the_command_that_continues_an_old_cluster(folder):
     assert continued == f"--nodes 3 --shards 4 --applications --sql --data-dir {data} --client-port 6500".split()
     assert afresh == [*f"--nodes 3 --shards 1 --fresh --data-dir {data}".split(), *map(str, ports)]
     assert "reshard 1 --addr 127.0.0.1:6500\n" in refusal.stderr
+
+
+def test_the_command_for_other_ports_deletes_nothing(folder):
+    with socket.create_server(("127.0.0.1", free_port())) as taken:
+        command = [SCRIPT, "--binary", SESHAT, "--data-dir", folder, "--fresh", "--client-port", taken.getsockname()[1]]
+        refusal = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=False)
+    assert f"other ports: make cluster ARGS='--data-dir {folder} " in refusal.stderr and "--fresh" not in refusal.stderr
 
 
 def what_make_runs(command):
