@@ -20,6 +20,7 @@
 #include <rocksdb/metadata.h>
 #include <rocksdb/options.h>
 
+#include <algorithm>
 #include <cstddef>
 #include <cstdint>
 #include <string>
@@ -45,8 +46,8 @@ namespace seshat {
   return empty_wal_paths;
 }
 
-// Returns steps that merge small tables which are next to each other in a level. The steps are
-// quick, because large tables are not rewritten.
+// Returns steps that merge small tables which are next to each other in a level. Each step reads
+// less than 2 MB, so it is quick and needs hardly any disk space.
 [[nodiscard]] inline std::vector<CompactionStep> pick_small_table_merges(
     rocksdb::DB& db, rocksdb::ColumnFamilyHandle& column_family) {
   constexpr std::uint64_t kSmallTableBytes = 1 << 20;
@@ -58,11 +59,9 @@ namespace seshat {
     if (level.level == 0) continue;  // RocksDB itself limits the number of level-0 tables
     steps.push_back({.output_level = level.level});
     for (const rocksdb::SstFileMetaData& table : level.files) {
-      if (table.size < kSmallTableBytes) {
-        steps.back().add_input_tables({&table, 1});
-      } else {
+      if (table.size < kSmallTableBytes) steps.back().add_input_tables({&table, 1});
+      if (std::max(table.size, steps.back().input_bytes) >= kSmallTableBytes)
         steps.push_back({.output_level = level.level});
-      }
     }
   }
   std::erase_if(steps, [](const CompactionStep& step) {

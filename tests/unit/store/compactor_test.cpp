@@ -2,9 +2,11 @@
 // tombstones.
 #include "seshat/store/compaction/compactor.hpp"
 
+#include <algorithm>
 #include <cstdint>
 #include <memory>
 #include <optional>
+#include <random>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -429,6 +431,27 @@ TEST_CASE("the tiny tables of a quiet log are merged if they are intact and the 
   std::string value;
   for (std::uint64_t index = 1; index <= kFlushes && !is_damaged; ++index)
     CHECK(db.Get({}, log, key(index).slice(), &value).ok());
+}
+
+TEST_CASE("the tables of a busy log are not merged, also if each has less than 1 MB", "[store]") {
+  Rows rows;
+  rocksdb::DB& db = rows.database.db();
+  rocksdb::ColumnFamilyHandle* log = rows.database.column_families_of(kData).log_column_family;
+  std::string entry(900'000, '\0');
+  std::ranges::generate(entry,
+                        [random = std::mt19937()] mutable { return static_cast<char>(random()); });
+  rocksdb::ColumnFamilyMetaData tables;
+  for (std::uint64_t index = 1; index <= 12; ++index) {
+    REQUIRE(db.Put({}, log, store_detail::log_key(Index{index}).slice(), entry).ok());
+    REQUIRE(db.Flush({}, log).ok());
+    REQUIRE(eventually([&] {
+      db.GetColumnFamilyMetaData(log, &tables);
+      return tables.levels.front().files.size() < 4;
+    }));
+  }
+  REQUIRE(tables.file_count == 12);
+  REQUIRE(tables.size > 12 * entry.size());
+  CHECK(pick_small_table_merges(db, *log).empty());
 }
 
 TEST_CASE("expiry steps over each tombstone at most once", "[store]") {
