@@ -293,6 +293,11 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
     if (location && options.restore_until_us && *location != options.positional_argument)
       location = prefer_backup_with_feed(options.positional_argument, *location);
     if (!location) return make_refusal_outcome(location.error().text);
+    if (*location != options.positional_argument &&
+        location->substr(location->rfind("seshat-")) > backup_file_name(WallClock::now()))
+      err << "seshat: " << *location
+          << " has a date in the future, so a clock was wrong. Another backup in the folder may be "
+             "newer: to restore that one, name its file\n";
     summary = {};
     std::set<std::uint32_t> last_batches;
     CommandOutcome outcome = restore_from_file(*location, options, err, summary, last_batches);
