@@ -4,13 +4,26 @@ import contextlib
 import re
 import time
 
+import nodes
 import pytest
 from nodes import ask
-from resp import OK
+from resp import OK, Connection
 from waiting import eventually
 
 from .cluster import keys_of_shards
 from .moves_test import Client, ready
+
+
+def test_a_new_node_is_active_only_when_it_votes_in_all_groups():
+    """An operator who sees `active` may stop another node."""
+    with nodes.Cluster(1) as cluster:
+        first = cluster.await_writer()
+        cluster.join(2)
+        with contextlib.closing(Connection(first.port)) as connection:
+            assert eventually(lambda: repr(connection.call("SESHAT.MEMBERS")).count("active") == 2, 60, 0.001)
+            raft = connection.call("INFO", "raft")[1].decode()
+    assert re.findall(r"raft_group_\d+_voters:(\S*)", raft) == ["1,2"] * 2
+    assert re.findall(r"raft_group_\d+_outgoing:(\S*)", raft) == [""] * 2
 
 
 @pytest.mark.waits

@@ -262,6 +262,17 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
   return status;
 }
 
+// Returns whether a cluster-wide group has not yet finished turning the learner `member` into a
+// voter. The groups follow the membership record one after the other.
+inline bool awaits_vote(const NodeComponents& node, NodeId member) {
+  return std::ranges::any_of(node.groups.replicas(), [member](const auto& id_and_replica) {
+    const raft::Configuration& configuration = id_and_replica.second->raft().configuration();
+    return !id_and_replica.second->is_partially_replicated() && configuration.has(member) &&
+           !std::ranges::contains(
+               configuration.is_joint() ? configuration.outgoing : configuration.voters, member);
+  });
+}
+
 inline ClusterStatus cluster_status_of(const NodeComponents& node) {
   const ClusterMember& local_member = node.local_member;
   ClusterStatus status;
@@ -276,6 +287,8 @@ inline ClusterStatus cluster_status_of(const NodeComponents& node) {
     const bool is_draining = member_info.state == MemberState::kActive &&
                              local_member.placement().is_node_leaving(member);
     if (is_draining) member_status.info.state = MemberState::kLeaving;
+    if (member_status.info.state == MemberState::kActive && awaits_vote(node, member))
+      member_status.info.state = MemberState::kJoining;
     member_status.is_self = member == local_member.id();
     member_status.is_connected = member_status.is_self || local_member.is_connected(member);
     if (member_status.is_self) member_status.status = node_status_of(node);
