@@ -40,7 +40,7 @@ def follow(text, folder, report):
             # That procedure waits for half a minute. The other cluster uses this time.
             shards = pool.submit(lose_shards, found_cluster(reader, network=1, size=5))
             nodes = found_cluster(reader, network=2, size=3)
-            for disaster in (set_a_node_back, damage_sql, lose_a_node, lose_the_majority, delete_data, lose_all_nodes):
+            for disaster in (set_a_node_back, damage_sql, lose_a_node, lose_the_majority, undo_a_flush, delete_data, lose_all_nodes):
                 disaster(nodes)
             shards.result()
 
@@ -192,6 +192,28 @@ def lose_the_majority(nodes):
     verify(nodes)
 
 
+def undo_a_flush(nodes):
+    node, reader = nodes[1], nodes[1].reader
+    spare, folder = Node(reader, network=4, node_id=1), reader.folder / "backups"
+    on_spare = {"127.0.0.1": spare.host}
+    archiver = reader.open_terminal(f"cd {node.host}; exec {reader.page.take('seshat backup --feed')} 16mb --every 1h {folder} --config seshat.toml")
+    node.run(f"seshat archive {folder}", prints="^  from .* to ", repeat=True)
+    node.redis("-n 2 SET note archived", repeat=True)
+    node.redis("-n 2 FLUSHDB", repeat=True)
+    node.redis("-n 1 SET note later", repeat=True)
+    change = node.type("seshat archive FOLDER", FOLDER=folder, prints=" FLUSHDB$", repeat=True).split()[0]
+    spare.type("seshat restore FOLDER", FOLDER=folder, CHANGE=change, repeat=True)
+    archiver.interrupt()
+    start = fill(reader.page.take("seshat --applications"), {"DIR": "data", **on_spare})
+    (copy := reader.open_terminal(f"cd {spare.host}; exec {start}")).wait_until_ready()
+    only_one_database = {":6390": ":" + reader.page.quote("6390/2")}
+    node.run(fill(reader.page.take("seshat import"), {"HOST": node.host, "FILE": "seshat.toml", **on_spare, **only_one_database}))
+    copy.interrupt()
+    node.redis("-n 2 GET note", '"archived"')
+    node.redis("-n 1 GET note", '"later"')
+    verify(nodes)
+
+
 def delete_data(nodes):
     node = nodes[1]
     node.type("seshat backup BACKUP", repeat=True)
@@ -201,7 +223,7 @@ def delete_data(nodes):
     node.sql("UPDATE orders SET item = 'plums'")
     before = node.sql("SELECT now()").strip()
     node.sql("DROP TABLE orders")
-    node.type("seshat archive", ARCHIVE=node.archive, prints="^  from .* to ")
+    node.type("seshat archive ARCHIVE", ARCHIVE=node.archive, prints="^  from .* to ")
     spare = Node(node.reader, network=3, node_id=1)
     spare.configure("bootstrap = true")
     spare.type("seshat restore BACKUP --data-dir DIR --id ID --archive", ARCHIVE=node.archive, TIME=before, repeat=True)
