@@ -3,6 +3,7 @@
 import contextlib
 import signal
 import tempfile
+import threading
 from pathlib import Path
 
 import cores
@@ -36,6 +37,8 @@ def pytest_addoption(parser):
 
 def pytest_configure():
     """Fixtures must end their servers after SIGTERM. A background job ignores SIGINT, which the programs of tests must not inherit."""
+    if threading.current_thread() is not threading.main_thread():
+        return  # with execnet before 2.1, a worker sometimes runs in another thread, which can't set handlers
     for number in signal.SIGTERM, signal.SIGINT:
         signal.signal(number, signal.default_int_handler)
 
