@@ -533,7 +533,10 @@ class LiveNodeStatusView final : public NodeStatusView {
         "node " + std::to_string(components_.groups[kFirstDataGroup].raft().leader().value);
     if (is_any_group_not_serving || (awaits_promotion && !member_state))
       return "the data of " + leader_name + ", the leader";
-    return awaits_promotion ? leader_name + ", the leader, to make this node a voter" : "";
+    const bool is_being_promoted =
+        member_state == MemberState::kActive && awaits_vote(components_, local_member.id());
+    if (!awaits_promotion && !is_being_promoted) return "";
+    return leader_name + ", the leader, to make this node a voter";
   }
   [[nodiscard]] NodeMetrics metrics() const override {
     NodeMetrics metrics;
