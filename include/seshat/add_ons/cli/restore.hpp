@@ -293,8 +293,8 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
     if (location && options.restore_until_us && *location != options.positional_argument)
       location = prefer_backup_with_feed(options.positional_argument, *location);
     if (!location) return make_refusal_outcome(location.error().text);
-    if (*location != options.positional_argument &&
-        location->substr(location->rfind("seshat-")) > backup_file_name(WallClock::now()))
+    const std::string name = location->substr(location->rfind('/') + 1);
+    if (*location != options.positional_argument && name > backup_file_name(WallClock::now()))
       err << "seshat: " << *location
           << " has a date in the future, so a clock was wrong. Another backup in the folder may be "
              "newer: to restore that one, name its file\n";
@@ -306,8 +306,7 @@ inline CommandOutcome choose_and_restore_backup(const Options& options, std::ost
     if (*location == options.positional_argument ||
         !is_backup_after_target_time(summary.info, options))
       return outcome;
-    max_backup_start_us =
-        parse_backup_time_us(location->substr(location->rfind("seshat-"))).value_or(1) - 1;
+    max_backup_start_us = parse_backup_time_us(name).value_or(1) - 1;
   }
 }
 
