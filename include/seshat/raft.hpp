@@ -583,6 +583,12 @@ class Raft {
   }
   // Returns the index of the entry that set configuration(), or 0 for the initial members.
   [[nodiscard]] Index configuration_index() const { return configurations_.back().index; }
+  // Returns the newest membership that this node knows to be committed.
+  [[nodiscard]] const Configuration& committed_configuration() const {
+    std::size_t newest = configurations_.size() - 1;
+    while (newest > 0 && configurations_[newest].index > commit_index_) --newest;
+    return configurations_[newest].configuration;
+  }
   // Sets Config::voters after construction, if the initial members were not known before. All
   // initial members must use the same list. Aborts if the log is not empty.
   void bootstrap(std::vector<NodeId> voters) {

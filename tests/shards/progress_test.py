@@ -24,6 +24,8 @@ def test_a_new_node_is_active_only_when_it_votes_in_all_groups():
             raft = connection.call("INFO", "raft")[1].decode()
     assert re.findall(r"raft_group_\d+_voters:(\S*)", raft) == ["1,2"] * 2
     assert re.findall(r"raft_group_\d+_outgoing:(\S*)", raft) == [""] * 2
+    for changed, committed in re.findall(r"configuration_index:(\d+).*?_commit_index:(\d+)", raft, re.DOTALL):
+        assert int(changed) <= int(committed)
 
 
 @pytest.mark.waits

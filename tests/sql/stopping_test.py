@@ -89,3 +89,19 @@ def test_sql_can_be_given_up(start_cluster):
     require(lambda: "seshat_last_backup_timestamp_seconds 1" in first.page("/metrics"), "the backup counts")
     done(first.seshat("leave", 3))
     assert "sql" not in done(first.seshat("status"))
+
+
+@pytest.mark.nightly
+def test_a_voter_is_ready_although_the_group_of_sql_cannot_promote_it(start_cluster):
+    cluster = start_cluster(1, {"cluster.auto_promote": False})
+    first, second = cluster.primary(), cluster.join()
+    require(lambda: second.own("state") == "replica", "the new node has a replica")
+    first.settings["sql.enabled"] = False
+    cluster.write_configs()
+    restart(first)
+    require(lambda: first.seshat("promote", 2).returncode == 0, "the new node is promoted")
+    second.stop(signal.SIGTERM)
+    count = second.log.read_text().count("ready for clients")
+    second.start()
+    require(lambda: second.log.read_text().count("ready for clients") > count, "the new node is ready", 15)
+    same(second.seshat("members").stdout.count("active"), 2)

@@ -263,11 +263,14 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
 }
 
 // Returns whether a cluster-wide group has not yet finished turning the learner `member` into a
-// voter. The groups follow the membership record one after the other.
+// voter. The groups follow the membership record one after the other. Replicas that lag or have no
+// leader don't count, because their configuration may stay out of date.
 inline bool awaits_vote(const NodeComponents& node, NodeId member) {
   return std::ranges::any_of(node.groups.replicas(), [member](const auto& id_and_replica) {
-    const raft::Configuration& configuration = id_and_replica.second->raft().configuration();
-    return !id_and_replica.second->is_partially_replicated() && configuration.has(member) &&
+    const Replica& replica = *id_and_replica.second;
+    const raft::Configuration& configuration = replica.raft().committed_configuration();
+    return !replica.is_partially_replicated() && replica.raft().is_current() &&
+           configuration.has(member) &&
            !std::ranges::contains(
                configuration.is_joint() ? configuration.outgoing : configuration.voters, member);
   });
