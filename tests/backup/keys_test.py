@@ -21,9 +21,10 @@ def test_the_largest_values_of_applications_are_restored(start_cluster):
 
 def test_a_restore_warns_if_the_newest_backup_has_a_date_in_the_future(start_cluster, folder):
     done(start_cluster(1).await_writer().seshat("backup", "--every", "1h", "--once", folder / "all"))
+    [file] = (folder / "all").glob("*.backup")
+    file = file.rename(file.with_stem(f"{file.stem}-from-seshat-prod"))  # the date is only at the start of the name
     on_time = seshat("restore", folder / "all", "--data-dir", folder / "first")
     assert done(on_time) and "future" not in on_time.stderr
-    [file] = (folder / "all").glob("*.backup")
     shutil.copy(file, file.with_name(file.name.replace("seshat-20", "seshat-21")))
     ahead = seshat("restore", folder / "all", "--data-dir", folder / "second")
     assert done(ahead) and re.search("seshat-21.* has a date in the future", ahead.stderr)
