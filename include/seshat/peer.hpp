@@ -89,9 +89,9 @@ class GrpcNetwork final : public Network {
   // An error says why the address can't be used.
   static Result<std::unique_ptr<GrpcNetwork>> start(PeerOptions options, PeerEvents& events,
                                                     const Logger& log);
-  // Ends all streams and waits until gRPC has released them. That usually takes tens of
-  // milliseconds, or about a second if a peer does not respond. Also waits for running snapshot
-  // I/O and PeerEvents callbacks. No callback is made afterwards.
+  // Delivers the last messages and status, ends all streams, and waits until gRPC has released
+  // them. That usually takes tens of milliseconds, or up to 1.5 s if a peer does not respond. Also
+  // waits for running snapshot I/O and PeerEvents callbacks. No callback is made afterwards.
   ~GrpcNetwork() override;
   GrpcNetwork(const GrpcNetwork&) = delete;
   GrpcNetwork& operator=(const GrpcNetwork&) = delete;
@@ -202,6 +202,21 @@ class GrpcNetwork final : public Network {
         stream = core_->incoming_streams.at(found->second);
     }
     if (stream) stream->end(reason, grpc::StatusCode::ABORTED);
+  }
+  // Waits until the peers have read what this node has sent, but not for long. If a stream is
+  // canceled instead, gRPC discards what the peer has not yet read.
+  void close_outgoing_streams() {
+    std::vector<std::shared_ptr<peer_detail::OutgoingPeerStream>> closing;
+    for (const auto& [id, peer] : *peers_) {
+      if (auto stream = peer->current_stream(); stream && stream->try_close())
+        closing.push_back(std::move(stream));
+    }
+    std::unique_lock lock(core_->mutex);
+    const std::chrono::milliseconds timeout(peer_detail::kShutdownTimeoutMs);
+    core_->state_changed.wait_for(lock, timeout, [&] {
+      return std::ranges::none_of(
+          closing, [&](const auto& stream) { return core_->outgoing_rpcs.contains(stream.get()); });
+    });
   }
   // Closes the callback queue and joins its thread. If a peer has stopped reading, gRPC can't
   // finish that peer's call, and the thread does not end in time. The thread is then detached. That
@@ -416,6 +431,7 @@ inline GrpcNetwork::~GrpcNetwork() {
     transfer->fail_transfer("this node is stopping");
   }
   if (timer_thread_.joinable()) timer_thread_.join();
+  close_outgoing_streams();
   for (const auto& stream : core_->list_streams(core_->outgoing_rpcs))
     stream->abort_call("stopped");
   for (const auto& stream : core_->list_streams(core_->incoming_streams)) {

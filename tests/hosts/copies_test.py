@@ -31,18 +31,6 @@ def copy_of(node, *flags, name=None):
     return copy
 
 
-def stop_after_a_report(node, leader):
-    """Peers judge a copy by the node's last report. A node that stops may fail to send one more."""
-
-    def has_reported():
-        rows = [dict(zip(row[::2], row[1::2])) for row in leader.client().execute_command("SESHAT.STATUS")]
-        reported, own = ([row[b"commit"] for row in rows if row[b"node"] == each.id] for each in (node, leader))
-        return reported == own
-
-    assert eventually(has_reported, 30, 0.05)
-    node.server.stop(signal.SIGTERM)
-
-
 def offline(node, *words):
     return node.host.run(SESHAT, *words, f"--id={node.id}", f"--data-dir={node.data}", *SETTINGS, *node.flags)
 
@@ -114,8 +102,9 @@ def test_a_clone_that_claims_the_name_does_not_replace_an_original_that_is_down(
     twin = copy_of(follower, FOUNDERS, name=follower.host.name)
     network.dns.names[follower.host.name] = follower.host.ip
     write_bulk(leader, 50)
-    stop_after_a_report(follower, leader)
-    other.server.kill()  # it forgets that report
+    assert eventually(lambda: follower.of_groups("commit_index") == leader.of_groups("commit_index"))
+    follower.server.stop(signal.SIGTERM)  # it sends a last status
+    other.server.kill()  # it forgets that status
     other.start()
     assert eventually(lambda: other.host.run("curl", "-f", "localhost:9090/health").returncode == 0, 30, 0.1)
     twin.start()
@@ -252,7 +241,8 @@ def stopped_after_a_copy(network, leader, node, *flags):
     """Returns a copy that lacks the last writes of the stopped node."""
     copy = copy_of(node, *flags, name="staging")
     write_bulk(leader, 50)
-    stop_after_a_report(node, leader)
+    assert eventually(lambda: node.of_groups("commit_index") == leader.of_groups("commit_index"))
+    node.server.stop(signal.SIGTERM)  # it sends a last status
     return copy
 
 

@@ -184,6 +184,11 @@ class ClientStreamReactor : public StreamReactor {
     add_ref();
     call_->Write(write_buffer, write_callback_.completion_queue_tag());
   }
+  // Tells the other end that no write follows. It counts as a write, and ends in on_write_done().
+  void half_close() {
+    add_ref();
+    call_->WritesDone(write_callback_.completion_queue_tag());
+  }
 
   // Writes `write_buffer`. Returns true if the write completed at once; on_write_done() is then not
   // called. Large writes always complete later, on the callback thread. The caller must hold a

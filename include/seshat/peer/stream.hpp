@@ -63,6 +63,17 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // Checks the stream's timeouts, and requests a keepalive if one is due.
   void tick() override;
   void abort_call(std::string reason) override;
+  // Writes the queued frames, and asks the peer to end the stream once it has read them. Returns
+  // false, and does nothing, if the stream is not up. Thread-safe.
+  [[nodiscard]] bool try_close() {
+    {
+      const std::lock_guard lock(peer_.mutex);
+      if (state_ != State::kUp || ended_at_ms_) return false;
+      is_closing_ = true;
+    }
+    write_queued_frames();
+    return true;
+  }
   // Cancels the stream, and delays the next dial by a second.
   void abort_and_back_off(std::string reason);
   // Records the peer's confirmation that this stream's frames are arriving. The peer sends the
@@ -139,6 +150,7 @@ class OutgoingPeerStream final : public ClientStreamReactor, public OutgoingRpc 
   // The peer's mutex guards the members below.
   State state_ = State::kDialing;
   bool is_writing_ = true;  // true at first, because start() writes the Hello
+  bool is_closing_ = false;
   bool has_read_failed_ = false;
   bool is_end_reported_ = false;
   bool should_delay_redial_ = false;
@@ -197,8 +209,13 @@ inline void OutgoingPeerStream::write_queued_frames() {
   for (int inline_write_count = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
     std::size_t frame_size_bytes = 0;
     const std::optional<Frame> frame = peer_.link.take_next_frame(frame_size_bytes);
-    if (!frame) return;
+    if (!frame && !is_closing_) return;
     is_writing_ = true;
+    if (!frame) {
+      ended_at_ms_ = core_->now_ms();
+      lock.unlock();
+      return half_close();
+    }
     last_write_at_ms_ = core_->now_ms();
     if (frame->confirms_receipt) confirmation_sent_at_ms_ = last_write_at_ms_;
     lock.unlock();

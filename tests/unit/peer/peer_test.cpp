@@ -714,6 +714,24 @@ TEST_CASE("the end comes within 2 s with streams up, and no event follows it") {
   CHECK(pair.b->events.wait([](const Heard& heard) { return heard.downs.size() == 2; }));
 }
 
+TEST_CASE("a node that stops delivers its last status, also to a peer that is behind") {
+  CAPTURE(GENERATE(1, 2, 3, 4, 5, 6, 7, 8));  // a canceled stream lost it in half of the attempts
+  Pair pair;
+  constexpr std::uint64_t kCount = 2000;
+  for (std::uint64_t round = 1; round <= kCount; ++round) {
+    pair.a->peers->send({0}, heartbeat(1, 2, round));
+    pair.a->peers->flush();
+  }
+  pair.a->peers->set_node_status({.is_stopping = true});
+  pair.a->peers->flush();
+  pair.a->peers.reset();
+  REQUIRE(pair.b->events.wait([](const Heard& heard) { return heard.downs.size() == 2; }));
+  const Heard heard = pair.b->events.heard();
+  CHECK(heard.messages.size() == kCount);
+  REQUIRE(heard.statuses.contains({1}));
+  CHECK(heard.statuses.at({1}).is_stopping);
+}
+
 TEST_CASE("disconnect ends both streams with its reason; the peer is dialed again", "[waits]") {
   Pair pair;
   pair.a->peers->disconnect({2}, "its incarnation is not the one we know");
