@@ -1,6 +1,6 @@
 # The rules of `make lint`, which checks only what has changed. The Makefile includes them.
-# `make check` has time only for the short form, SHORT_LINT=1. It skips clang-tidy, the check of each header alone,
-# and the link of two files that include everything.
+# `make check` has time only for the short form, SHORT_LINT=1. It skips clang-tidy, clang's check of the sources,
+# the check of each header alone, and the link of two files that include everything.
 
 # Every header comes first, stands alone and may be included twice; those that are made to be copied
 # compile in an empty folder with nothing but the standard library; two files that include everything link.
@@ -47,12 +47,11 @@ $(H)/two_units: tests/headers/everything.cpp tests/headers/main.cpp $(HEADERS) $
 # ---- Lint and format -----------------------------------------------------------------------------
 
 # Programs that `make check` does not run. Only clang checks them.
-NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS)
+NOT_RUN  := $(SIM_DRIVER) $(SQL_DRIVER) $(FUZZ_DRIVER) $(BENCH_SRCS) $(BUDGET_SRCS)
 # src/main.cpp is compiled as one unit here, so it contains all that src/units/ has.
-# The short form checks it only without HTTP and Lua. Tests include nearly all of the simulators' drivers.
-FOR_CLANG := $(LIBRARY_SRCS) $(if $(SHORT_LINT),$(filter-out $(SIM_DRIVER) $(SQL_DRIVER),$(NOT_RUN)),$(CXX_SRCS))
-CLANG_OK := $(if $(CLANGXX),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(FOR_CLANG))))
-PLAIN_OK := $(if $(CLANGXX),build/lint/plain/src/main.ok)
+BY_CLANG := $(if $(SHORT_LINT),,$(CLANGXX))
+CLANG_OK := $(if $(BY_CLANG),$(patsubst %.cpp,build/lint/clang/%.ok,$(sort $(CXX_SRCS))))
+PLAIN_OK := $(if $(BY_CLANG),build/lint/plain/src/main.ok)
 TIDY_OK  := $(if $(SHORT_LINT),,$(patsubst %.cpp,build/lint/tidy/%.ok,$(wildcard src/*.cpp)))
 
 .PHONY: lint prepare lint-format lint-layers lint-werror lint-clang lint-tidy format

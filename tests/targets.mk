@@ -185,21 +185,20 @@ coverage-report: $(DAEMON) $(CORE_BIN) $(UNIT_BIN) $(SIM_BIN) $(CLUSTER_BIN) | $
 CHECK_STAGES := check-build check-alone check-processes check-units lint
 
 .PHONY: check-unit-programs check-build check-alone check-processes check-units
-check-build: $(EXAMPLES) $(B)/relay $(CLUSTER_BIN) $(BUDGET_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
+check-build: $(EXAMPLES) $(B)/relay $(CLUSTER_BIN) $(SHIMS) $(IO_BIN) $(B)/libseshat.a $(RAFT_PAGE).html all
 check-alone:
 	@$(call short_tests,$(call of_programs,$(CLUSTER_BIN)) tests/budget -m 'alone and not nightly')
 check-processes: TEST := ~[alone]~[quick]~[.]
 check-processes:
-	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget/budget_test.py::test_a_request $(call of_programs,$(CLUSTER_BIN)) \
-	  -m 'not long and not nightly')
+	@$(call short_tests,$(SHORT_SUITES:%=tests/%) $(call of_programs,$(CLUSTER_BIN)) -m 'not long and not nightly')
 check-unit-programs check-units: $(SIM_BIN) $(CORE_BIN) $(UNIT_BIN) $(IO_BIN)
 check-units:
 	@$(call short_tests,$(call of_programs,$^) -m 'not quick and not nightly')
 
 # The short tests for which `make check` has no time.
 .PHONY: nightly-test
-nightly-test: check-build $(UNIT_BIN)
-	@$(call short_tests,$(SHORT_SUITES:%=tests/%) $(call of_programs,$(CLUSTER_BIN) $(UNIT_BIN)) -m 'nightly and not long')
+nightly-test: check-build $(UNIT_BIN) $(BUDGET_BIN)
+	@$(call short_tests,$(SHORT_SUITES:%=tests/%) tests/budget $(call of_programs,$(CLUSTER_BIN) $(UNIT_BIN)) -m 'nightly and not long')
 
 .PHONY: check-rest
 check: CHECK_STAGES := test $(CHECK_STAGES)

@@ -141,6 +141,7 @@ def section_of(name, new=None):
     return budget.get(name, {})
 
 
+@pytest.mark.nightly
 def test_a_request(options):
     measured = measure(list(LOADS), "valgrind")
     about, counted = measured["SET"][0], {name: a_request(*one) for name, one in measured.items()}
