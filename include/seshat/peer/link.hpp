@@ -335,6 +335,7 @@ class PeerLink {
   void on_bytes_acked(std::uint64_t total_bytes, std::uint64_t now_ms) {
     if (send_window_) send_window_->on_bytes_acked(total_bytes, now_ms);
   }
+  [[nodiscard]] bool is_send_window_full() const { return send_window_ && send_window_->is_full(); }
   // Returns how long sent bytes have been waiting without any acknowledgement from the peer.
   [[nodiscard]] std::uint64_t time_without_ack_ms(std::uint64_t now_ms) const {
     return send_window_ ? send_window_->time_without_ack_ms(now_ms) : 0;
@@ -658,7 +659,7 @@ inline bool PeerLink::needs_splitting(const QueuedAppend& queued) const {
 inline std::optional<Frame> PeerLink::take_next_frame(std::size_t& frame_size_bytes) {
   frame_size_bytes = kFrameOverheadBytes;
   if (!stats_.is_up) return std::nullopt;
-  const bool has_window_room = !send_window_ || !send_window_->is_full();
+  const bool has_window_room = !is_send_window_full();
   if (has_window_room) entry_queue_.split_front_to_fit(max_frame_bytes_per_queue());
   // Find out whether large values and small messages are ready to be sent.
   bool has_large_value = has_window_room && large_value_ != nullptr;

@@ -209,7 +209,7 @@ inline void OutgoingPeerStream::write_queued_frames() {
   for (int inline_write_count = 0; state_ == State::kUp && !ended_at_ms_ && !is_writing_;) {
     std::size_t frame_size_bytes = 0;
     const std::optional<Frame> frame = peer_.link.take_next_frame(frame_size_bytes);
-    if (!frame && !is_closing_) return;
+    if (!frame && (!is_closing_ || peer_.link.is_send_window_full())) return;
     is_writing_ = true;
     if (!frame) {
       ended_at_ms_ = core_->now_ms();

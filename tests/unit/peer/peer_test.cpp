@@ -732,6 +732,15 @@ TEST_CASE("a node that stops delivers its last status, also to a peer that is be
   CHECK(heard.statuses.at({1}).is_stopping);
 }
 
+TEST_CASE("a node that stops also delivers what waits for the send window") {
+  Pair pair;
+  for (std::uint64_t index = 1; index <= 12; ++index)
+    pair.a->peers->send({0}, append(1, 2, index, std::string(50'000, 'v')));
+  pair.a->peers.reset();
+  REQUIRE(pair.b->events.wait([](const Heard& heard) { return heard.downs.size() == 2; }));
+  CHECK(pair.b->events.heard().messages.size() == 12);
+}
+
 TEST_CASE("disconnect ends both streams with its reason; the peer is dialed again", "[waits]") {
   Pair pair;
   pair.a->peers->disconnect({2}, "its incarnation is not the one we know");
