@@ -9,7 +9,7 @@ import redis
 from nodes import SESHAT
 from waiting import eventually
 
-from .cluster import FOUNDERS, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
+from .cluster import FOUNDERS, PASSWORD, Node, Writer, await_ready, hosts_of, leader_first, start_three, write_bulk
 from .hosts import Host
 
 pytestmark = pytest.mark.waits
@@ -23,6 +23,33 @@ def test_a_burst_on_a_slow_link_costs_no_leader(network):
     with Writer(lambda: [follower.host.ip]) as writer:
         write_bulk(leader, 1300)
     assert (writer.errors, leader.of_groups("term")) == ([], terms)
+
+
+def two_and_a_far_newcomer(network):
+    first, second, third = nodes = [Node(network, 1, "--cluster.initial_members=1=kv-1.test:7379"),
+                                    *(Node(network, number, "--join=kv-1.test:7379") for number in (2, 3))]
+    await_ready([first.start(), second.start()])
+    assert eventually(lambda: second.of_groups("voters") == ["1,2"] * 2)
+    network.set_links(hosts_of(nodes), round_trip_ms=80)
+    return first, second, third.start()
+
+
+def test_a_learner_does_not_become_active_when_the_leader_dies(network):
+    first, second, _ = two_and_a_far_newcomer(network)
+    assert eventually(lambda: second.of_groups("voters")[0] == "1,2,3", 30, 0.002)
+    first.server.kill()
+    assert eventually(lambda: second.of_groups("leader")[1] != 1)
+    active_count = repr(second.client().execute_command("SESHAT.MEMBERS")).count("active")
+    assert active_count == 2 or second.of_groups("voters") == ["1,2,3"] * 2
+
+
+@pytest.mark.nightly
+def test_a_busy_newcomer_is_ready_only_when_it_votes(network):
+    first, _, third = two_and_a_far_newcomer(network)
+    load = first.host.start("redis-benchmark", "-a", PASSWORD, "-c", 1, "-P", 8, "-d", 60_000, "-t", "set", "-l", "-q")
+    assert eventually(lambda: "ready for clients" in third.server.log.read_text(), 60, 0.002)
+    assert (first.of_groups("voters"), first.of_groups("outgoing")) == (["1,2,3"] * 2, [""] * 2)
+    assert load.process.poll() is None
 
 
 @pytest.mark.long

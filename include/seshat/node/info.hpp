@@ -263,14 +263,17 @@ inline NodeStatus node_status_of(const NodeComponents& node) {
 }
 
 // Returns whether a cluster-wide group has not yet finished turning the learner `member` into a
-// voter. The groups follow the membership record one after the other. Replicas that lag or have no
-// leader don't count, because their configuration may stay out of date.
+// voter. The groups follow the membership record one after the other. The SQL group counts only
+// while it has a leader, because keys are served without it. A replica that is being replaced by a
+// snapshot does not count, because its configuration is out of date.
 inline bool awaits_vote(const NodeComponents& node, NodeId member) {
-  return std::ranges::any_of(node.groups.replicas(), [member](const auto& id_and_replica) {
-    const Replica& replica = *id_and_replica.second;
-    const raft::Configuration& configuration = replica.raft().committed_configuration();
-    return !replica.is_partially_replicated() && replica.raft().is_current() &&
-           configuration.has(member) &&
+  return std::ranges::any_of(node.groups.replicas(), [&](const auto& id_and_replica) {
+    const auto& [id, replica] = id_and_replica;
+    if (replica->is_partially_replicated() || node.snapshot_exchange.has_incoming_snapshot(id) ||
+        (replica->group_kind() == GroupKind::kSql && replica->raft().leader() == NodeId{}))
+      return false;
+    const raft::Configuration& configuration = replica->raft().committed_configuration();
+    return configuration.has(member) &&
            !std::ranges::contains(
                configuration.is_joint() ? configuration.outgoing : configuration.voters, member);
   });
