@@ -83,6 +83,7 @@ mount_system_folders() {
 install_gcc() {
   local tool
   micromamba create --yes --quiet --prefix "$dir$2" --relocate-prefix "$2" -c conda-forge "gxx_impl_$1=16" >/dev/null
+  rm -f "$dir$2"/lib/lib{z,zstd}.so*  # they would hide Debian's, and a package can't depend on them
   for tool in gcc:gcc cc:gcc g++:g++ c++:g++; do
     printf '#!/bin/sh\nexec %s/bin/*-conda-linux-gnu-%s --sysroot=/ "$@"\n' "$2" "${tool#*:}" |
       install -m 755 /dev/stdin "$dir/usr/local/bin/${3:-}${tool%:*}"
