@@ -17,6 +17,7 @@ gRPC has a section for it. docs/testing.md explains what to do about a regressio
 
 import json
 import os
+import platform
 import re
 import subprocess
 import tempfile
@@ -163,7 +164,7 @@ def test_a_round(options):
     version = subprocess.run(["pkg-config", "--modversion", "grpc++"], capture_output=True, text=True).stdout.strip()
     for node, its in calls.items():
         print(f"{node}: " + ", ".join(f"{count:.1f} {name}" for name, count in its.most_common() if count >= 0.05))
-    name = f"gRPC {version}, {run('SET', None)[0]['machine']}"
+    name = f"gRPC {version}, {platform.machine()}"
     compare(counted, section_of(name, counted if options.update else None), name)
 
 
